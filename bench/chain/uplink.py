@@ -19,7 +19,7 @@ def enter_private_network() -> None:
     if not all(map(shutil.which, ("ip", "tc"))):
         raise errors.UsageError("cannot limit the uplink: `ip` or `tc` is not installed", hint=hint)
     try:
-        syscalls.enter_new_network()
+        syscalls.enter_new_network_namespace()
     except OSError as problem:
         raise errors.UsageError(
             f"cannot create a private network: {redaction.reason(problem)}", hint=hint

@@ -82,7 +82,7 @@ def enter_private_network() -> None:
     if not os.access(emulator.TUN, os.R_OK | os.W_OK):
         raise errors.UsageError(f"cannot emulate slow links: {emulator.TUN} is not accessible", hint=hint)
     try:
-        syscalls.enter_new_network()
+        syscalls.enter_new_network_namespace()
     except OSError as problem:
         raise errors.UsageError(
             f"cannot create a private network: {redaction.reason(problem)}", hint=hint

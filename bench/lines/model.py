@@ -49,7 +49,7 @@ def parse(text: str) -> Line:
     try:
         losses = [float(part[:-1]) / 100 for part in others if part.endswith("%")]
         bandwidths = [units.bytes_per_s(part) for part in others if not part.endswith("%")]
-        line = Line(units.seconds(delay), *bandwidths[:1] or [0.0], *losses[:1])
+        line = Line(units.parse_duration_s(delay), *bandwidths[:1] or [0.0], *losses[:1])
     except ValueError:
         raise invalid from None
     if len(losses) > 1 or len(bandwidths) > 1:

@@ -111,9 +111,9 @@ def find_generated_roles(client: api_client.Client, word: str, selector: selecti
     rows = () if is_pattern(word) else _roles(client, selector)
     if any(row.role == word for row in rows):
         return []
-    generated = [row for row in rows if role_copies.is_copy(word, row.role, row.server, row.site)] or [
-        row for row in rows if role_copies.is_numbered_copy(word, row.role, row.server, row.site)
-    ]
+    generated = [
+        row for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)
+    ] or [row for row in rows if role_copies.is_numbered_name(word, row.role, row.server, row.site)]
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
 

@@ -437,7 +437,9 @@ def _report_bug(console: session.Session, bug: Exception) -> int:
     because it may contain a token.
     """
     console.message(f"error: an unexpected error occurred: {redaction.summary(bug)}")
-    console.message(redaction.stack(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}")
+    console.message(
+        redaction.format_safe_traceback(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}"
+    )
     return exits.Exit.UNEXPECTED
 
 
@@ -460,7 +462,7 @@ def _report_os_error(console: session.Session, error: OSError) -> int:
     streams.finish_output()
     console.message(f"error: {error.filename or 'input or output'}: {redaction.reason(error)}")
     if TRACE in console.environment:
-        console.message(redaction.stack(error))
+        console.message(redaction.format_safe_traceback(error))
     else:
         console.message(f"  hint: {_HINTS_BY_ERRNO.get(error.errno or 0, _TRACE_HINT)}")
     return exits.Exit.NOT_ALLOWED if isinstance(error, PermissionError) else exits.Exit.UNEXPECTED

@@ -150,8 +150,8 @@ class NewerPlanError(errors.NewerError):
 
 def _check_format(name: str, text: str) -> None:
     try:
-        format_number.check(
-            name, format_number.read(text.encode(), msgspec.json, "tiercast_plan"), WITH_OPTIONS
+        format_number.check_supported(
+            name, format_number.read_version(text.encode(), msgspec.json, "tiercast_plan"), WITH_OPTIONS
         )
     except errors.NewerError as newer:
         raise NewerPlanError(newer.message, hint=newer.hint) from None

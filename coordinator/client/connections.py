@@ -47,7 +47,7 @@ class Connection:
         """`preface` is sent before the TLS handshake, and selects a service of the coordinator's port."""
         self._preface = preface
         self.server = server
-        self.target = http_proxy.target(*server)
+        self.target = http_proxy.format_target(*server)
         self.url = f"https://{self.target}"
         self.proxy = proxy.choose(environment, server[0])
         self.idle_since: float | None = None

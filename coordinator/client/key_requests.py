@@ -158,7 +158,7 @@ def describe_obstacle(lock: str, queued: list[kv.Item]) -> str:
     lifetime = "" if any(item.lease for item in ordinary) else ", which have no lease and never expire"
     return (
         f"the lock {lock} is blocked by ordinary keys below its name{lifetime}: "
-        f"{wording.listing([wording.one_line(item.name) for item in ordinary])}; "
+        f"{wording.listing([wording.escape_line_breaks(item.name) for item in ordinary])}; "
         "choose a lock name that has no keys below it, or delete those keys"
     )
 

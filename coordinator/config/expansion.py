@@ -442,7 +442,7 @@ def belongs_to(instance: PlacedRole, name: str, roles: Mapping[names.RoleName, P
     if instance.name == name or (named is not None and named.contest and named.contest == instance.contest):
         return True
     group = instance.group or ""
-    return group == name or role_copies.is_copy(name, group, "", instance.site or "")
+    return group == name or role_copies.is_qualified_name(name, group, "", instance.site or "")
 
 
 def programs(expanded: Expanded) -> Iterator[PlacedRole]:

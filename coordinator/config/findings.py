@@ -120,7 +120,7 @@ class Findings:
             entries = self._errors if finding.severity == "error" else self._warnings
             if len(entries) >= limits.FINDINGS:
                 return
-            message, hint = map(redaction.without_secrets, (finding.message, finding.hint))
+            message, hint = map(redaction.redact_tokens, (finding.message, finding.hint))
             entry = self._entries[exact] = self._entries[general] = _Entry(
                 msgspec.structs.replace(finding, path=path, message=message, hint=hint), set()
             )

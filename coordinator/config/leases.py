@@ -26,6 +26,6 @@ def group_lease_duration(params: Mapping[str, Any]) -> str:
 def seconds(text: object, otherwise: float) -> float:
     """Parse a duration such as `30s`, or return `otherwise` if the value is not a duration."""
     try:
-        return units.seconds(text) if isinstance(text, str) else otherwise
+        return units.parse_duration_s(text) if isinstance(text, str) else otherwise
     except ValueError:
         return otherwise

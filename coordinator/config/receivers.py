@@ -102,7 +102,7 @@ class Receiver(model.Struct, frozen=True):
     @property
     def heartbeat_s(self) -> float:
         """The interval of the heartbeat, or 0."""
-        return units.seconds(self.heartbeat) if self.heartbeat else 0.0
+        return units.parse_duration_s(self.heartbeat) if self.heartbeat else 0.0
 
     @property
     def needs_protocol_7(self) -> bool:

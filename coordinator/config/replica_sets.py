@@ -119,7 +119,7 @@ def _is_depended_on(expanded: expansion.Expanded, role: expansion.PlacedRole) ->
 def max_postponement_s(role: expansion.PlacedRole) -> float:
     """Return for how long a role may postpone a planned restart (`restart_when`), or 0."""
     check = role.params.get("restart_when") if role.type == _PROCESS else None
-    return units.seconds(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
+    return units.parse_duration_s(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
 
 
 @model.cached_on_argument

@@ -24,7 +24,7 @@ def interval_s(document: model.Document, site: names.SiteName) -> int:
     if entry is None or LABEL not in entry.labels:
         return 0
     try:
-        seconds = int(min(units.seconds(entry.labels[LABEL]), LONGEST_S))
+        seconds = int(min(units.parse_duration_s(entry.labels[LABEL]), LONGEST_S))
     except ValueError:
         return 0
     return seconds if seconds > limits.HEARTBEAT_S else 0

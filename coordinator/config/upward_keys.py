@@ -50,7 +50,7 @@ def prefix(template: str, site: names.SiteName, server: names.ServerName) -> byt
 def format_key(key: bytes | str) -> str:
     """Format a key, a prefix or a template as the user writes it."""
     text = key if isinstance(key, str) else key.decode(errors="backslashreplace")
-    return wording.one_line(text.removeprefix(published_keys.ROOT.decode())[:200])
+    return wording.escape_line_breaks(text.removeprefix(published_keys.ROOT.decode())[:200])
 
 
 def overlap(first: str, second: str) -> bool:

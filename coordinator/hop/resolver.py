@@ -54,8 +54,8 @@ class Resolver:
         ]
         # A firewall may accept a direct connection and then block it.
         if self._suspects.get(host, (_PROXY,))[-1] != _PROXY:
-            return (await tcp.race([(FALLBACK_S, attempt) for attempt in reversed(attempts)]))[1]
-        return (await tcp.race([(STAGGER_S, attempt) for attempt in attempts]))[1]
+            return (await tcp.race_connections([(FALLBACK_S, attempt) for attempt in reversed(attempts)]))[1]
+        return (await tcp.race_connections([(STAGGER_S, attempt) for attempt in attempts]))[1]
 
     async def _connect_directly(self, host: str, port: int, local_address: str | None) -> socket.socket:
         if endpoints.is_address(host):
@@ -63,7 +63,7 @@ class Resolver:
         else:
             addresses = await self.addresses(host)
             likely = set(self._answers.get(host, addresses)).difference(self._suspects.get(host, ()))
-            index, connected = await tcp.race(
+            index, connected = await tcp.race_connections(
                 [
                     (
                         STAGGER_S if one in likely else FALLBACK_S,
@@ -83,7 +83,7 @@ class Resolver:
         try:
             with contextlib.ExitStack() as on_failure:
                 connected = on_failure.enter_context(await tcp.connect(*proxy.address, local_address))
-                await loop.sock_sendall(connected, proxy.request(http_proxy.target(host, port)))
+                await loop.sock_sendall(connected, proxy.request(http_proxy.format_target(host, port)))
                 while not response.feed(await loop.sock_recv(connected, http_proxy.RESPONSE_BYTES)):
                     pass
                 on_failure.pop_all()

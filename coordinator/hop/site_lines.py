@@ -1,5 +1,5 @@
 """Makes all transfers between a coordinator and a site wait for the same two budgets, one for each direction.
-`pacing.Budget` makes the decisions.
+`pacing.BandwidthBudget` makes the decisions.
 
 Heartbeats, changes, published keys and small requests never wait. The kernel counts the bytes on their connections, and
 the transfers get the rest of the bandwidth.
@@ -34,7 +34,7 @@ class _DirectionBudget:
     """One direction of one site's line."""
 
     def __init__(self) -> None:
-        self.budget = pacing.Budget()
+        self.budget = pacing.BandwidthBudget()
         self.changed = anyio.Event()
         self.counted_at = -math.inf
         self.counts: dict[Transport, int] = {}

@@ -14,7 +14,7 @@ def parse_seconds(text: str) -> float:
     not a duration.
     """
     try:
-        return units.seconds(f"{text}s" if _BARE_NUMBER.fullmatch(text) else text)
+        return units.parse_duration_s(f"{text}s" if _BARE_NUMBER.fullmatch(text) else text)
     except ValueError:
         raise errors.UsageError(
             f"{text[:40]!r} is not a duration", hint="write a duration such as 90s, 5m, 500ms, 1h30m or 1d"

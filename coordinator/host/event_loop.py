@@ -39,7 +39,7 @@ def factory() -> Callable[[], asyncio.AbstractEventLoop]:
 def tune_garbage_collection() -> None:
     """Tune this process's garbage collection and memory reuse."""
     gc.set_threshold(COLLECT_AFTER, 20, 20)
-    syscalls.fix_allocation_thresholds(REUSED_BYTES)
+    syscalls.set_malloc_thresholds(REUSED_BYTES)
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:

@@ -202,7 +202,7 @@ def _record_message(record: logging.LogRecord) -> str:
 
 def _stack(record: logging.LogRecord) -> str:
     error = record.exc_info[1] if record.exc_info else None
-    return "" if error is None else redaction.stack(error)
+    return "" if error is None else redaction.format_safe_traceback(error)
 
 
 def _log_uncaught(kind: type[BaseException], error: BaseException, trace: types.TracebackType | None) -> None:
@@ -210,7 +210,7 @@ def _log_uncaught(kind: type[BaseException], error: BaseException, trace: types.
     if issubclass(kind, KeyboardInterrupt):
         sys.__excepthook__(kind, error, trace)
         return
-    sys.stderr.write(f"{redaction.stack(error)}\n")
+    sys.stderr.write(f"{redaction.format_safe_traceback(error)}\n")
 
 
 def _extra_fields(record: logging.LogRecord) -> Mapping[str, Fact]:
@@ -225,7 +225,7 @@ def _redact(key: str, value: Fact) -> Fact:
         return value
     if isinstance(value, bytes | bytearray | memoryview):
         return f"[{len(value)} bytes]"
-    return redaction.without_secrets(str(value))[:VALUE_CHARACTERS]
+    return redaction.redact_tokens(str(value))[:VALUE_CHARACTERS]
 
 
 def _escape_controls(value: Fact) -> str:

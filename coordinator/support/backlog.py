@@ -38,7 +38,7 @@ class Backlog(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"{wording.count(self.entries, 'entry', 'entries')} ({units.format_size(self.size_bytes)})"
 
 
-def total(parts: Sequence[Backlog]) -> Backlog:
+def combine_backlogs(parts: Sequence[Backlog]) -> Backlog:
     """Combine several backlogs. The cause is that of the oldest one."""
     oldest = max(parts, key=lambda one: (bool(one.entries), one.age_s), default=Backlog())
     return Backlog(

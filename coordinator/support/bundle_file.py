@@ -50,12 +50,12 @@ def write(output: BinaryIO, parts: Iterable[tuple[str, pathlib.Path]]) -> None:
         part = Part(name, 0, path.stat().st_size)
         put(_HEADER.pack(name.encode(), part.size_bytes))
         with path.open("rb") as file:
-            for block in blocks(file, part):
+            for block in read_part_blocks(file, part):
                 put(block)
     output.write(checksum.digest())
 
 
-def parts_of(file: BinaryIO) -> list[Part]:
+def verify_and_list_parts(file: BinaryIO) -> list[Part]:
     """Verify a bundle file and return its parts, starting with the signed bundle. Raises `DamagedError` if the
     file is damaged.
     """
@@ -67,7 +67,7 @@ def parts_of(file: BinaryIO) -> list[Part]:
         "the bundle was altered or is incomplete", hint="copy the bundle file again, or create a new bundle"
     )
     end, checksum = file.seek(0, 2) - _CHECKSUM_BYTES, hashlib.sha256()
-    for block in blocks(file, Part("", 0, end)):
+    for block in read_part_blocks(file, Part("", 0, end)):
         checksum.update(block)
     if file.read() != checksum.digest():
         raise damaged
@@ -82,7 +82,7 @@ def parts_of(file: BinaryIO) -> list[Part]:
     return parts
 
 
-def blocks(file: BinaryIO, part: Part) -> Iterator[bytes]:
+def read_part_blocks(file: BinaryIO, part: Part) -> Iterator[bytes]:
     """Yield the content of one part of a bundle file in blocks of limited size."""
     file.seek(part.offset)
     left = part.size_bytes

@@ -52,7 +52,7 @@ def document(data: bytes) -> str:
     """Decode a file, remove its byte-order mark and convert its line endings to line feeds. Raises `NotTextError`
     if the bytes are not valid text.
     """
-    size, encoding = _encoding(data)
+    size, encoding = _detect_bom_and_codec(data)
     wanted = encoding[:6].rstrip("-").upper()
     try:
         text = data[size:].decode(encoding)
@@ -60,10 +60,10 @@ def document(data: bytes) -> str:
         before, byte = error.object[: error.start].decode(encoding, "replace"), error.object[error.start]
     else:
         if "\0" not in text:
-            return _with_line_ends(text)
+            return _normalize_line_ends(text)
         wanted, before, byte = "text", text.partition("\0")[0], 0
     # outside of the handler: the codec's exception contains all of the bytes
-    lines = _with_line_ends(before).split("\n")
+    lines = _normalize_line_ends(before).split("\n")
     raise NotTextError(wanted, len(lines), len(lines[-1]) + 1, byte)
 
 
@@ -79,7 +79,7 @@ def normalize_nfc(text: str) -> str:
     return unicodedata.normalize("NFC", text)
 
 
-def _encoding(data: bytes) -> tuple[int, str]:
+def _detect_bom_and_codec(data: bytes) -> tuple[int, str]:
     """Return the length of the byte-order mark and the codec of the bytes that follow."""
     for mark, encoding in _MARKS:
         if data.startswith(mark):
@@ -93,5 +93,5 @@ def _encoding(data: bytes) -> tuple[int, str]:
     return 0, "utf-8"
 
 
-def _with_line_ends(text: str) -> str:
+def _normalize_line_ends(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n") if "\r" in text else text

@@ -21,7 +21,7 @@ class _Array(msgspec.Struct, array_like=True):
     first: msgspec.Raw = msgspec.Raw(b"")
 
 
-def read(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") -> int:
+def read_version(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") -> int:
     """Return the format version of `data`, or `FIRST` if it has none. `codec` is `msgspec.msgpack` or
     `msgspec.json`.
     """
@@ -39,7 +39,7 @@ def read(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format"
     return number
 
 
-def check(what: str, number: int, known: int = FIRST) -> None:
+def check_supported(what: str, number: int, known: int = FIRST) -> None:
     """Raise `NewerError` if the format version is newer than this release supports."""
     if number > known:
         raise errors.NewerError(

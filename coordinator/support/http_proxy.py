@@ -52,7 +52,7 @@ class Proxy(msgspec.Struct, frozen=True):
             lines.append(f"Proxy-Authorization: Basic {base64.b64encode(credentials).decode()}")
         return "\r\n".join([*lines, "", ""]).encode()
 
-    def tunnel(self, target: str, timeout_s: float | None) -> socket.socket:
+    def open_tunnel(self, target: str, timeout_s: float | None) -> socket.socket:
         """Return a socket that is connected to `target` (`host:port`) through the proxy. Raises `OSError` on
         failure.
         """
@@ -82,7 +82,7 @@ class Proxy(msgspec.Struct, frozen=True):
         return parts
 
 
-def target(host: str, port: int) -> str:
+def format_target(host: str, port: int) -> str:
     """Return a host and a port in the form that a proxy expects."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

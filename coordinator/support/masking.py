@@ -61,7 +61,7 @@ class Masker:
 
 
 @functools.cache
-def for_log(log_path: str) -> Masker:
+def masker_for_log(log_path: str) -> Masker:
     """Return the `Masker` for a role's output. The path of the role's log file identifies the role. Each process
     has one `Masker` per log file.
     """

@@ -51,7 +51,7 @@ def value(name: str, text: str, number: float) -> Family:
     return labelled_values(name, text, [({}, number)])
 
 
-def values(name: str, text: str, label: str, numbers: Mapping[str, float]) -> Family:
+def single_label_metric(name: str, text: str, label: str, numbers: Mapping[str, float]) -> Family:
     """Create a metric with one label."""
     return labelled_values(name, text, [({label: word}, number) for word, number in numbers.items()])
 
@@ -62,7 +62,7 @@ def labelled_values(name: str, text: str, numbers: Iterable[tuple[Mapping[str, s
     return Family(PREFIX + name, "counter" if name.endswith("_total") else "gauge", text, samples)
 
 
-class Counts(msgspec.Struct, frozen=True, omit_defaults=True):
+class ServerMetrics(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metrics of one server that the coordinator collects for the metrics of the whole system."""
 
     restarts: Mapping[str, Mapping[str, int]] = {}

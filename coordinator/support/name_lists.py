@@ -10,7 +10,7 @@ def split(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(entry.strip() for entry in text.split(","))) if text else ()
 
 
-def matches(text: str, name: str) -> bool:
+def passes_filter(text: str, name: str) -> bool:
     """Return whether a filter lets a name pass. An empty filter lets every name pass."""
     return text in {"", name} or name in split(text)
 

@@ -27,11 +27,11 @@ class Pacer:
         return max(0.0, start - now)
 
 
-class Uplink(Pacer):
+class SharedUplinkSchedule(Pacer):
     """The schedule that all transfers from a coordinator to other sites share."""
 
 
-class Traffic(enum.Enum):
+class TrafficKind(enum.Enum):
     """The kinds of transfer that share a site's line."""
 
     URGENT = enum.auto()
@@ -46,13 +46,13 @@ class Traffic(enum.Enum):
 class PendingChunk(msgspec.Struct, frozen=True, eq=False):
     """A part of a transfer that waits for a budget."""
 
-    traffic: Traffic
+    traffic: TrafficKind
     size_bytes: int
     is_metered: bool = False
-    """Whether the piece travels on a connection whose bytes are also passed to `Budget.charge`."""
+    """Whether the piece travels on a connection whose bytes are also passed to `BandwidthBudget.charge`."""
 
 
-class Budget:
+class BandwidthBudget:
     """The bandwidth of one site's line in one direction.
 
     The kinds of traffic take turns by the bytes that they have had, as in start-time fair queueing, and urgent traffic
@@ -64,7 +64,7 @@ class Budget:
         self._free_at = self._granted_at = -math.inf
         self._waiting: dict[PendingChunk, float] = {}
         """The time at which each piece began to wait, in that order."""
-        self._served_bytes = dict.fromkeys(Traffic, 0.0)
+        self._served_bytes = dict.fromkeys(TrafficKind, 0.0)
         """The weighted bytes of each kind. No kind falls behind the one that was served last."""
         self._prepaid_bytes = 0
 
@@ -88,7 +88,7 @@ class Budget:
         self._free_at = max(self._free_at, now - CATCH_UP_S) + piece.size_bytes / bytes_per_s
         self._granted_at, start = now, self._served_bytes[piece.traffic]
         self._served_bytes = {traffic: max(served, start) for traffic, served in self._served_bytes.items()}
-        weight = URGENT_WEIGHT if piece.traffic is Traffic.URGENT else 1
+        weight = URGENT_WEIGHT if piece.traffic is TrafficKind.URGENT else 1
         self._served_bytes[piece.traffic] += piece.size_bytes / weight
         self._prepaid_bytes += piece.size_bytes if piece.is_metered else 0
         return 0.0

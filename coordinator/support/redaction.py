@@ -53,7 +53,7 @@ def mask_line(line: str) -> str:
     return _SECRET_SETTING.sub(lambda match: match[1] + "*" * len(match[2]), line)
 
 
-def without_secrets(text: str) -> str:
+def redact_tokens(text: str) -> str:
     """Replace API tokens and join tokens with their public ids."""
     return _SECRETS.sub(r"\1\2[hidden]", text)
 
@@ -67,7 +67,7 @@ def reason(wrong: BaseException) -> str:
         return f"not {wrong.encoding.upper()} (byte {wrong.start})"
     if isinstance(wrong, UnicodeEncodeError):
         return f"character {wrong.start} cannot be encoded as {wrong.encoding.upper()}"
-    text = _text(wrong) or type(wrong).__name__
+    text = _safe_message(wrong) or type(wrong).__name__
     return text.lower() if isinstance(wrong, OSError) and wrong.strerror else text
 
 
@@ -81,7 +81,7 @@ def summary(wrong: BaseException) -> str:
     return _headline(wrong) + (f" (at {place})" if place else "")
 
 
-def stack(wrong: BaseException) -> str:
+def format_safe_traceback(wrong: BaseException) -> str:
     """Format a traceback as Python does, but without messages that may quote input."""
     return "\n".join(_stack(wrong, CHAIN))
 
@@ -101,11 +101,11 @@ def _stack(error: BaseException, left: int) -> Iterator[str]:
 
 
 def _headline(error: BaseException) -> str:
-    text = _text(error)
+    text = _safe_message(error)
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _text(error: BaseException) -> str:
+def _safe_message(error: BaseException) -> str:
     """Return the exception's message, or an empty string if the message may quote input and could therefore reveal
     a secret. Tiercast's own exceptions never quote secrets.
     """

@@ -33,7 +33,7 @@ def memfd_create(name: str) -> int:
     return _check_result(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))
 
 
-def fix_allocation_thresholds(mapped_bytes: int) -> None:
+def set_malloc_thresholds(mapped_bytes: int) -> None:
     """Make glibc return freed buffers of at least this size to the kernel, and reuse smaller ones; see mallopt(3).
     Other C libraries do not need the setting, and ignore or lack it.
     """
@@ -65,7 +65,7 @@ def inotify_add_watch(descriptor: int, path: bytes, mask: int) -> int:
 
 def pidfd_open(pid: int) -> int:
     """Return a file descriptor that refers to the process."""
-    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _call(_PIDFD_OPEN, pid, 0)
+    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _checked_syscall(_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(descriptor: int, number: int) -> None:
@@ -73,7 +73,7 @@ def pidfd_send_signal(descriptor: int, number: int) -> None:
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(descriptor, number)
     else:
-        _call(_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+        _checked_syscall(_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
 
 
 def syncfs(path: os.PathLike[str]) -> None:
@@ -90,7 +90,7 @@ def signal_on_parent_exit(number: int) -> None:
     _check_result(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
 
 
-def enter_new_network() -> None:
+def enter_new_network_namespace() -> None:
     """Move this thread, and the processes that it starts from now on, to a new network namespace."""
     _check_result(_LIBC.unshare(_CLONE_NEWNET))
 
@@ -149,7 +149,7 @@ def _mount(source: str | None, target: str, flags: int) -> None:
     )
 
 
-def _call(*arguments: int) -> int:
+def _checked_syscall(*arguments: int) -> int:
     return _check_result(_LIBC.syscall(*map(ctypes.c_long, arguments)))
 
 

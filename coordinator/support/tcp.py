@@ -17,7 +17,9 @@ from typing import Any, Final
 
 FIRST_S: Final = 1.0
 RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is closed
-DELIVERY_PAUSE_S: Final = 0.02  # between two calls of `has_unsent`, for which the kernel has no event
+DELIVERY_PAUSE_S: Final = (
+    0.02  # between two calls of `has_unacknowledged_data`, for which the kernel has no event
+)
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure
 _TRANSFERRED: Final = struct.Struct("120xQQ")  # the acknowledged and the received bytes, likewise
@@ -79,7 +81,7 @@ def limit_unsent(connected: socket.socket, size_bytes: int) -> None:
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
 
 
-def has_unsent(connected: socket.socket) -> bool:
+def has_unacknowledged_data(connected: socket.socket) -> bool:
     """Return whether the peer may still receive data that it has not acknowledged. A reset would discard that data."""
     try:
         connected.getpeername()
@@ -92,15 +94,15 @@ def idle_s(connected: socket.socket) -> float:
     """Return the seconds since the kernel last received data on a connection, including any time before the
     connection was accepted. Raises `OSError` on failure.
     """
-    return _statistics(connected, _LAST_DATA_RECV)[0] / 1000
+    return _read_tcp_info(connected, _LAST_DATA_RECV)[0] / 1000
 
 
 def round_trip_s(connected: socket.socket) -> float:
     """Return the kernel's estimate of a connection's round-trip time. Raises `OSError` on failure."""
-    return _statistics(connected, _ROUND_TRIP)[0] / 1e6
+    return _read_tcp_info(connected, _ROUND_TRIP)[0] / 1e6
 
 
-def _statistics(connected: socket.socket, fields: struct.Struct) -> tuple[int, ...]:
+def _read_tcp_info(connected: socket.socket, fields: struct.Struct) -> tuple[int, ...]:
     """Read fields of `struct tcp_info`. A field is 0 if the system omits it, as qemu-user does."""
     tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, fields.size)
     return fields.unpack(tcp_info.ljust(fields.size, b"\0"))
@@ -146,7 +148,7 @@ class Acceptor:
         self._loop.add_reader(self._listener, self._on_readable)
 
 
-async def race(
+async def race_connections(
     attempts: Sequence[tuple[float, Callable[[], Awaitable[socket.socket]]]],
 ) -> tuple[int, socket.socket]:
     """Overlap connection attempts as in RFC 8305, and return the index and the socket of the first that succeeds.
@@ -171,10 +173,10 @@ async def race(
         for task in tasks:
             if task is not winner:
                 task.cancel()
-                task.add_done_callback(_discard)
+                task.add_done_callback(_close_losing_attempt)
 
 
-def _discard(attempt: asyncio.Future[socket.socket]) -> None:
+def _close_losing_attempt(attempt: asyncio.Future[socket.socket]) -> None:
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().close()
 
@@ -182,7 +184,7 @@ def _discard(attempt: asyncio.Future[socket.socket]) -> None:
 def transferred_bytes(connected: socket.socket) -> tuple[int, int]:
     """Return how many bytes a TCP connection has delivered to its peer, and how many it has received."""
     try:
-        delivered, received = _statistics(connected, _TRANSFERRED)
+        delivered, received = _read_tcp_info(connected, _TRANSFERRED)
     except OSError:  # the connection has just closed
         return 0, 0
     return delivered, received

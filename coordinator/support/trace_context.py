@@ -29,7 +29,7 @@ class Context(msgspec.Struct, frozen=True):
         return f"{_PRESENT}-{self.trace}-{self.span}-{self.flags}"
 
 
-def read(header: str) -> Context | None:
+def parse_traceparent(header: str) -> Context | None:
     """Parse a `traceparent` header. Return None if the header is empty or malformed."""
     match = _FORM.fullmatch(header[:CHARACTERS].strip())
     if match is None or match[1] == _NO_VERSION or (match[1] == _PRESENT and match[5]):
@@ -39,7 +39,7 @@ def read(header: str) -> Context | None:
     return Context(match[2], match[3], match[4])
 
 
-def span_id(*names: str) -> str:
+def derive_span_id(*names: str) -> str:
     """Derive a span id from a name. The same name always gives the same id."""
     return hashlib.sha256("\0".join(names).encode()).hexdigest()[:16]
 
@@ -49,5 +49,5 @@ def rollout_header(header: str, rollout: str) -> str:
     started the rollout, and the new span is in the same trace. Return an empty string if `header` is empty or
     malformed.
     """
-    cause = read(header)
-    return "" if cause is None else str(msgspec.structs.replace(cause, span=span_id(rollout)))
+    cause = parse_traceparent(header)
+    return "" if cause is None else str(msgspec.structs.replace(cause, span=derive_span_id(rollout)))

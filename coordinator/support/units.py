@@ -31,7 +31,7 @@ _OLD_DURATION_OR_SIZE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)|[1-9][0
 
 
 @functools.lru_cache(64)  # the roles of a large document have the same few durations
-def seconds(text: str) -> float:
+def parse_duration_s(text: str) -> float:
     """Parse a duration into seconds. Raises `ValueError` if the text is not a duration."""
     if re.match(DURATION_PATTERN, text) is None:
         raise ValueError(f"{text[:40]!r} is not {DURATION_FORM}")

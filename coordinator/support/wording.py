@@ -37,12 +37,12 @@ def listing(
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
 
 
-def one_line(text: str) -> str:
+def escape_line_breaks(text: str) -> str:
     """Write each line break in a user's text as an escape sequence, so that the text cannot pass for several lines."""
     return text.translate(_LINE_BREAKS)
 
 
-def servers_ready(ready: int, reachable: int, total: int, not_installed: int = 0) -> str:
+def format_servers_ready(ready: int, reachable: int, total: int, not_installed: int = 0) -> str:
     """Return the progress of a rollout, such as `5/6 servers ready, 1 offline`."""
     absent = {"offline": total - reachable - not_installed, "not installed": not_installed}
     others = "".join(f", {number} {word}" for word, number in absent.items() if number > 0)

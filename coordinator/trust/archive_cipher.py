@@ -92,7 +92,7 @@ def _cipher_for(header: bytes, variants: Sequence[str]) -> aead.AESGCM:
             hint="restore a key backup with `tiercast server import-keys`",
         )
     if mark := _MARK.match(header):
-        format_number.check("the archive", int(mark[1]), NEWEST_FORMAT)
+        format_number.check_supported("the archive", int(mark[1]), NEWEST_FORMAT)
     if not any(magic.startswith(header[: len(MAGIC)]) for magic in _MAGICS.values()):
         raise errors.DamagedError(
             "this file is not a backup archive", hint="use a file that `tiercast backup create` wrote"

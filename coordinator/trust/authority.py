@@ -115,7 +115,7 @@ class Authority(msgspec.Struct, frozen=True):
         """Decode the cluster's private keys from the output of `encode`. Raises `DamagedError` if the data cannot
         be read, and `NewerError` if a newer version of Tiercast wrote the data.
         """
-        format_number.check(ROTATED_FILE, format_number.read(data))
+        format_number.check_supported(ROTATED_FILE, format_number.read_version(data))
         try:
             return msgspec.msgpack.decode(data, type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -197,7 +197,7 @@ class Identity(msgspec.Struct, frozen=True):
         """
         current = disk.read(CURRENT_FILE)
         if current is not None:
-            format_number.check(CURRENT_FILE, format_number.read(current))
+            format_number.check_supported(CURRENT_FILE, format_number.read_version(current))
             try:
                 return _verified_identity(*msgspec.msgpack.decode(current, type=tuple[bytes, bytes, bytes]))
             except msgspec.DecodeError as error:
@@ -318,8 +318,8 @@ def decode_bundle(data: bytes) -> Bundle:
         "copy the identity file to this server again; if the original is damaged too, run "
         "`tiercast server enroll` with a new server name"
     )
-    format_number.check(
-        "the identity file", format_number.read(data, msgspec.json, "tiercast"), BUNDLE_VERSION
+    format_number.check_supported(
+        "the identity file", format_number.read_version(data, msgspec.json, "tiercast"), BUNDLE_VERSION
     )
     try:
         file = msgspec.json.decode(decoding.document(data), type=_BundleFile)

@@ -70,7 +70,9 @@ def decrypt(file: bytes, passphrase: str) -> bytes:
     `NotAllowedError` if the passphrase is wrong or the file was altered.
     """
     mark = _MARK.match(file)
-    format_number.check("the encrypted key backup", format_number.FIRST if mark is None else int(mark[1]))
+    format_number.check_supported(
+        "the encrypted key backup", format_number.FIRST if mark is None else int(mark[1])
+    )
     if not file.startswith(MAGIC):
         raise errors.DamagedError("this file is not an encrypted key backup")
     try:

@@ -228,7 +228,7 @@ class RoleRunner:
         )
         context = self._around.contexts(wanted, hooks)
         if secret_references.of_params(wanted.params):
-            self._masker = masking.for_log(context.log_path)
+            self._masker = masking.masker_for_log(context.log_path)
         try:
             await instance.start(params, context)
         except BaseException:

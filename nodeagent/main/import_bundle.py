@@ -124,8 +124,8 @@ def _hand_over(
     """
     files = disk.DirectoryDisk(layout.root)
     with path.open("rb") as file:
-        parts = bundle_file.parts_of(file)
-        files.write(bundle_forwarder.INCOMING, b"".join(bundle_file.blocks(file, parts[0])))
+        parts = bundle_file.verify_and_list_parts(file)
+        files.write(bundle_forwarder.INCOMING, b"".join(bundle_file.read_part_blocks(file, parts[0])))
         try:
             code, response = control_client.ask(layout, identity.cluster, operations.IMPORT.name)
         finally:
@@ -174,7 +174,7 @@ def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[
         scratch = destination.new_scratch()
         try:
             with (scratch / "pack").open("wb") as pack:
-                pack.writelines(bundle_file.blocks(file, part))
+                pack.writelines(bundle_file.read_part_blocks(file, part))
             content.import_pack(destination, scratch / "pack", part.name, name)
         finally:
             store.remove_tree(scratch)

@@ -101,7 +101,7 @@ def _connect(
     source, failure = (local_address, 0) if local_address else None, ""
     if proxy is not None:
         try:
-            return proxy.tunnel(http_proxy.target(place.address, place.port), limits.HELLO_S)
+            return proxy.open_tunnel(http_proxy.format_target(place.address, place.port), limits.HELLO_S)
         except OSError as error:
             failure = f"{proxy.label} failed: {redaction.reason(error)}"
     try:

@@ -49,7 +49,9 @@ class _Server:
 
         status = msgspec.json.decode(self.ask("status"), type=server_status.Status)
         roles = {role.role: (node.node, role) for node in status.nodes for role in node.roles}
-        copies = [role for role in roles if role_copies.is_copy(name, role, status.server, status.site)]
+        copies = [
+            role for role in roles if role_copies.is_qualified_name(name, role, status.server, status.site)
+        ]
         if name not in roles and len(copies) == 1:
             return roles[copies[0]]
         if name not in roles:
@@ -67,7 +69,7 @@ class _Server:
 
 def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
     try:
-        return None if text is None else units.seconds(text)
+        return None if text is None else units.parse_duration_s(text)
     except ValueError:
         raise click.BadParameter(f"the value must be {units.DURATION_FORM}") from None
 

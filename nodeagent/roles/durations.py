@@ -3,4 +3,4 @@
 from coordinator.support import units
 
 PATTERN = units.DURATION_PATTERN
-seconds = units.seconds
+seconds = units.parse_duration_s

@@ -392,7 +392,7 @@ class ServerShell:
         """Report how long this server took to store a revision and to make its roles ready."""
         return self._timed.watch.answer(request)
 
-    async def _counts(self, _request: None) -> measurements.Counts:
+    async def _counts(self, _request: None) -> measurements.ServerMetrics:
         """Report the restart counts and the certificate expiry, which the coordinator aggregates over all servers."""
         histories = await self._programs.histories()
         return own_metrics.counts(self.machine.status(self._env.ground.clock.monotonic()), histories)

@@ -189,7 +189,7 @@ def _page_length(data: bytes, *, full: bool) -> int:
 
 
 def _line(wall_ms: int | None, raw: bytes) -> program_messages.LogLine:
-    text = redaction.without_secrets(raw.removesuffix(b"\r").decode(errors="replace"))
+    text = redaction.redact_tokens(raw.removesuffix(b"\r").decode(errors="replace"))
     return program_messages.LogLine(_own_time(text) if wall_ms is None else wall_ms / 1000, text)
 
 

@@ -39,7 +39,7 @@ class _Log:
         self.lock = threading.Lock()
         self.writer = log_writer.Writer(path, limits.LOG_ROTATE_BYTES)
         self.pipes: set[int] = set()
-        self._masker = masking.for_log(str(path))
+        self._masker = masking.masker_for_log(str(path))
         self._withheld: dict[int, bytes] = {}
         """For each pipe, the last bytes of output, which are withheld because they may be the beginning of a
         secret.

@@ -74,5 +74,5 @@ class Cache:
             raise role.RoleRefusedError(
                 role.SECRET_MISSING, f"the secret {secret.name} has not reached this server yet"
             )
-        masking.for_log(log_path).add(value)
+        masking.masker_for_log(log_path).add(value)
         return value

@@ -328,7 +328,7 @@ _JSON: dict[str, Any] = {
     "view socket request": view_socket.LocalRequest,
     "exits of a program": program_messages.History,
     "progress of a worker process": ready_marks.Progress,
-    "counts of a server": measurements.Counts,
+    "counts of a server": measurements.ServerMetrics,
     "trace request": stopwatch.TraceRequest,
     "trace of a tier": stopwatch.Timings,
     "metrics of a server": tuple[measurements.Family, ...],

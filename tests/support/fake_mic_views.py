@@ -112,8 +112,8 @@ GOOD: dict[str, Any] = {
     base.Verb.TRACE: TRACED,
     base.Verb.METRICS: views.MetricsView(
         (
-            measurements.values("servers", "Servers by state", "state", {"converged": 3, "failed": 1}),
-            measurements.values("program_restarts_total", "Restarts", "reason", {"crash": 2}),
+            measurements.single_label_metric("servers", "Servers by state", "state", {"converged": 3, "failed": 1}),
+            measurements.single_label_metric("program_restarts_total", "Restarts", "reason", {"crash": 2}),
         )
     ),
     base.Verb.STATE: views.StateView(

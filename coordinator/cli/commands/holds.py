@@ -182,7 +182,7 @@ def _print_holds(console: session.Session, form: str, kind: str, site: str = "")
     matching = [
         one
         for one in answer.as_(holds.Holds).holds
-        if one.kind == kind and name_lists.matches(site, one.site)
+        if one.kind == kind and name_lists.passes_filter(site, one.site)
     ]
     empty_list.report_unknown_names(console, console.client(), selection.Selector(site=site))
     structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))

@@ -106,7 +106,7 @@ def select(client: api_client.Client, words: Sequence[str], selector: selection.
     for word in words:
         matching = {row.role for row in rows if fnmatch.fnmatchcase(row.role, word)}
         matching = matching or {
-            row.role for row in rows if role_copies.is_copy(word, row.role, row.server, row.site)
+            row.role for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)
         }
         if not matching:
             raise not_found(client, selector, word, [row.role for row in rows])

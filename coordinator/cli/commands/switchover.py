@@ -85,12 +85,12 @@ def _resolve_site_names(client: api_client.Client, site: str, group: str, to: st
     rows = msgspec.convert(fleet.fetch_all_pages(client, "roles", selector)["roles"], list[views.RoleRow])
     for row in rows:
         if row.group and (
-            row.group.group == group or role_copies.is_copy(group, row.group.group, "", row.site)
+            row.group.group == group or role_copies.is_qualified_name(group, row.group.group, "", row.site)
         ):
             members = [member for member in rows if member.group == row.group]
             names = (name for member in members for name in (member.role, member.server))
             return row.group.group, next(
-                (name for name in names if role_copies.is_copy(to, name, "", row.site)), to
+                (name for name in names if role_copies.is_qualified_name(to, name, "", row.site)), to
             )
     raise next(fleet.unknown_name_errors(client, selector), None) or errors.NotFoundError(
         f"there is no standby group {group[:64]} at {site}",

@@ -90,7 +90,7 @@ def format_rollout_name(current: int, first: int) -> str:
 def format_counts(view: base.RolloutView | base.NextRevision) -> str:
     """Return the counts of a rollout, such as `5/6 servers ready, 1 offline`."""
     not_installed = view.not_installed if isinstance(view, base.RolloutView) else 0
-    return wording.servers_ready(view.ready, view.reachable, view.asked, not_installed)
+    return wording.format_servers_ready(view.ready, view.reachable, view.asked, not_installed)
 
 
 def _format_blockers(view: base.RolloutView, limit: int) -> str:

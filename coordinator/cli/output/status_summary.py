@@ -41,7 +41,7 @@ def overall_state(view: base.StatusView) -> tuple[str, str]:
     )
     if total != sum(sum(site.counts.values()) for site in view.sites):  # the response covers only some sites
         waiting = planned = 0
-    counts = wording.servers_ready(ready + waiting, reachable, total, planned)
+    counts = wording.format_servers_ready(ready + waiting, reachable, total, planned)
     counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
     has_failed = active.state == "failed" or has_failed_server(view)
     if staged is not None and staged.asked:

@@ -64,16 +64,19 @@ def otlp(view: traces.TraceView) -> str:
 
 
 def _spans(view: traces.TraceView) -> Iterator[dict[str, Any]]:
-    cause, own = trace_context.read(view.caused_by), trace_context.read(view.traceparent)
+    cause, own = (
+        trace_context.parse_traceparent(view.caused_by),
+        trace_context.parse_traceparent(view.traceparent),
+    )
     trace = hashlib.sha256(view.rollout.encode()).hexdigest()[:32] if own is None else own.trace
-    root = trace_context.span_id(view.rollout)
+    root = trace_context.derive_span_id(view.rollout)
     before = [step for step in view.critical if step.tier == "mic"]
     begun_ms = view.started * 1000 - sum(step.took_ms for step in before if step.what == "plan")
 
     def span(name: tuple[str, ...], above: str, start_ms: float, took_ms: float) -> dict[str, Any]:
         return {
             "traceId": trace,
-            "spanId": trace_context.span_id(view.rollout, *name),
+            "spanId": trace_context.derive_span_id(view.rollout, *name),
             "parentSpanId": above,
             "name": " ".join(name),
             "kind": 1,

@@ -365,5 +365,5 @@ def _change(change: diff.Change) -> str:
     return (
         change.path
         if old is None or new is None
-        else redaction.without_secrets(f"{change.path} {old} -> {new}")
+        else redaction.redact_tokens(f"{change.path} {old} -> {new}")
     )

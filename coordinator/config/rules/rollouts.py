@@ -97,7 +97,7 @@ def _check_stages(rollout: model.Rollout, path: findings.Path, collector: findin
     with _report_usage_errors_at((*path, "stages"), collector):
         rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True)
     with _report_usage_errors_at((*path, "stage_time"), collector):
-        rollout_settings.check_stage_time(units.seconds(rollout.stage_time))
+        rollout_settings.check_stage_time(units.parse_duration_s(rollout.stage_time))
 
 
 def _check_window(window: str, path: findings.Path, collector: findings.Findings) -> None:

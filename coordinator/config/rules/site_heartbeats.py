@@ -24,7 +24,7 @@ def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
             f"write a duration from {shortest_s:g}s to {longest_s:g}s",
         )
         try:
-            seconds = units.seconds(text)
+            seconds = units.parse_duration_s(text)
         except ValueError:
             collector.error("S19", path, f"invalid heartbeat interval {text[:40]!r}", hint)
             continue

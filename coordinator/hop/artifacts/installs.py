@@ -118,7 +118,7 @@ class Service:
         for start in range(0, len(frame), size_bytes):
             data = frame[start : start + size_bytes]
             if self._lines is not None:
-                piece = pacing.PendingChunk(pacing.Traffic.ARTIFACTS, len(data))
+                piece = pacing.PendingChunk(pacing.TrafficKind.ARTIFACTS, len(data))
                 await self._lines().wait(permit.site, site_lines.Direction.TO_SITE, piece, limit)
             if self._pace is not None:
                 await self._pace(len(data))

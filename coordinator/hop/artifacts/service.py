@@ -85,7 +85,7 @@ class Service:
         self._policy = policy
         self._scopes: set[anyio.CancelScope] = set()
         self._lines = site_lines.SiteBudgets()
-        self._uplink = pacing.Uplink()
+        self._uplink = pacing.SharedUplinkSchedule()
         self._turns = turns.TransferQueue(artifacts.spawn, policy.uplink_bytes_per_s)
 
     def close_connections(self) -> None:
@@ -187,7 +187,7 @@ class Service:
             offer = messages.Offer(pack.read_pack_id(path), base, os.fstat(file.fileno()).st_size)
             terms, chunks = self._policy.terms(client), _ReadAheadBuffer(file)
             is_urgent = terms.uses_uplink and await self._policy.is_urgent(client, want.digest)
-            traffic = pacing.Traffic.URGENT if is_urgent else pacing.Traffic.ARTIFACTS
+            traffic = pacing.TrafficKind.URGENT if is_urgent else pacing.TrafficKind.ARTIFACTS
             rank = functools.partial(self._rank, client, want.digest, is_urgent=is_urgent)
             # An upload waits for the other coordinators, so they do not queue.
             if terms.uses_uplink and not terms.may_replicate and offer.size > UNQUEUED_BYTES:

@@ -143,7 +143,7 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
     while True:
         if bytes_per_s := site_budget.bytes_per_s(ctx, relay.site):
             length = min(length, int(bytes_per_s * pacing.PIECE_S))
-        piece = pacing.PendingChunk(pacing.Traffic.ARTIFACTS, length, is_metered=True)
+        piece = pacing.PendingChunk(pacing.TrafficKind.ARTIFACTS, length, is_metered=True)
         await site_budget.wait_to_receive(ctx, relay.site, piece)
         started, request = ctx.clock.monotonic(), holdings.ReadArtifact(digest, offset, length)
         chunk = await ctx.servers.try_call(operations.READ_ARTIFACT, relay.link, request, RESPONSE_S)

@@ -16,14 +16,14 @@ def start_operation(revision: int, caller: context.Caller, now: float) -> comman
     """Return the write that creates a revision's trace record. The write is committed in the transaction that
     applies the revision.
     """
-    cause = trace_context.read(caller.trace)
+    cause = trace_context.parse_traceparent(caller.trace)
     plan_ms = (now - caller.arrived) * 1000 if caller.arrived else -1.0
     return _put(revision, records.Trace("" if cause is None else str(cause), plan_ms))
 
 
 def format_trace_id(caller: context.Caller) -> str:
     """Return the id of the caller's trace, formatted for an audit entry."""
-    cause = trace_context.read(caller.trace)
+    cause = trace_context.parse_traceparent(caller.trace)
     return "" if cause is None else f" (trace {cause.trace})"
 
 
@@ -58,5 +58,5 @@ async def time_to_ready_ms(ctx: context.RequestContext, rollout: records.Rollout
 async def trace_id_of(ctx: context.RequestContext, revision: int) -> str:
     """Return the trace id of the request that applied a revision, or an empty string if that request had none."""
     trace = await of_revision(ctx, revision)
-    known = None if trace is None else trace_context.read(trace.cause)
+    known = None if trace is None else trace_context.parse_traceparent(trace.cause)
     return "" if known is None else known.trace

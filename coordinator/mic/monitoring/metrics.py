@@ -31,7 +31,11 @@ from coordinator.trust import certificates
 COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
-_value, _values, _labelled = measurements.value, measurements.values, measurements.labelled_values
+_value, _values, _labelled = (
+    measurements.value,
+    measurements.single_label_metric,
+    measurements.labelled_values,
+)
 _LEVELS = {problems.CRITICAL: 2, problems.WARNING: 1}
 _ROLE_STATES = ("ready", "starting", "degraded", "failed", "unknown")
 ROLE_STATES_BY_WORD = {
@@ -119,7 +123,7 @@ async def _count(ctx: context.RequestContext) -> None:
             totals.record_counts(
                 server,
                 ack.epoch,
-                counts if isinstance(counts, measurements.Counts) else measurements.Counts(),
+                counts if isinstance(counts, measurements.ServerMetrics) else measurements.ServerMetrics(),
                 now,
             )
 

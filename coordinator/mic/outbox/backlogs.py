@@ -106,7 +106,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         if (known := of_server(ctx, server)) is not None:
             sites.setdefault(item.site, []).append(known)
     return backlog.metric_families(
-        [({"site": site}, backlog.total(parts)) for site, parts in sites.items()], "site_"
+        [({"site": site}, backlog.combine_backlogs(parts)) for site, parts in sites.items()], "site_"
     )
 
 

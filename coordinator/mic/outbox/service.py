@@ -77,7 +77,7 @@ class Service:
 
     async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
         await site_budget.wait_to_receive(
-            self._ctx, site, pacing.PendingChunk(pacing.Traffic.OUTBOX, size_bytes)
+            self._ctx, site, pacing.PendingChunk(pacing.TrafficKind.OUTBOX, size_bytes)
         )
 
 

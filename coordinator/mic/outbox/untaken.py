@@ -44,7 +44,7 @@ def _outboxes(ctx: context.RequestContext) -> Iterator[_Outbox]:
 def untaken_backlog(ctx: context.RequestContext, name: names.ServerName) -> backlog.Backlog | None:
     """Return a server's entries in the store, or None if there are none."""
     parts = [one.waiting for one in _outboxes(ctx) if one.owner.server == name]
-    return backlog.total(parts) if parts else None
+    return backlog.combine_backlogs(parts) if parts else None
 
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
@@ -55,7 +55,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     }
     for one in _outboxes(ctx):
         sites.setdefault(places.get(one.owner.server, ""), []).append(one.waiting)
-    totals = [({"site": site}, backlog.total(parts)) for site, parts in sorted(sites.items())]
+    totals = [({"site": site}, backlog.combine_backlogs(parts)) for site, parts in sorted(sites.items())]
     return backlog.metric_families(totals, "site_", "untaken", "wait in the store for a consumer")
 
 
@@ -68,7 +68,10 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
         elif one.waiting.age_s > backlogs.PROBLEM_S:
             neglected.setdefault(one.owner.template, []).append(one)
     for template, outboxes in neglected.items():
-        waiting, name = backlog.total([one.waiting for one in outboxes]), upward_keys.format_key(template)
+        waiting, name = (
+            backlog.combine_backlogs([one.waiting for one in outboxes]),
+            upward_keys.format_key(template),
+        )
         servers = wording.listing(sorted({one.owner.server for one in outboxes}))
         yield problems.OpenProblem(
             f"{problems.OUTBOX}/untaken/{name}",

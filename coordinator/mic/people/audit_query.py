@@ -85,10 +85,10 @@ async def _read(ctx: context.RequestContext, numbers: Sequence[int]) -> list[_Fo
 
 
 def _matches(entry: records.AuditEntry, request: people.ListAudit) -> bool:
-    outcome = name_lists.matches(request.outcome, entry.outcome) or (
-        entry.outcome != OK and name_lists.matches(request.outcome, REFUSED)
+    outcome = name_lists.passes_filter(request.outcome, entry.outcome) or (
+        entry.outcome != OK and name_lists.passes_filter(request.outcome, REFUSED)
     )
-    request_matches = name_lists.matches(request.who, entry.who) and name_lists.matches(
+    request_matches = name_lists.passes_filter(request.who, entry.who) and name_lists.passes_filter(
         request.verb, entry.verb
     )
     return outcome and request_matches and entry.wall >= request.since

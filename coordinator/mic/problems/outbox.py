@@ -143,7 +143,7 @@ class ReceiverOutbox:
         """Update the notices from the open problems, and return how many undelivered notices were given up. Unless
         `entries` is known to be complete, no problem ends.
         """
-        replace, after_s = msgspec.structs.replace, units.seconds(self.receiver.after)
+        replace, after_s = msgspec.structs.replace, units.parse_duration_s(self.receiver.after)
         kept = {
             key: one
             for key, one in self.notices.items()

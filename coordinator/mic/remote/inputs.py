@@ -69,7 +69,9 @@ async def _write_within_budget(
         size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
         await site_budget.send(ctx, session.site, transfer.budget_chunk(size_bytes))
-        await anyio.sleep(ctx.component(pacing.Uplink).reserve(size_bytes, uplink, anyio.current_time()))
+        await anyio.sleep(
+            ctx.component(pacing.SharedUplinkSchedule).reserve(size_bytes, uplink, anyio.current_time())
+        )
         began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):
             line.input_pace.measure(size_bytes, anyio.current_time() - began)

@@ -75,7 +75,7 @@ async def send(
 
 def budget_chunk(size_bytes: int) -> pacing.PendingChunk:
     """Describe a piece of a session's data for the site's budget."""
-    return pacing.PendingChunk(pacing.Traffic.SESSIONS, size_bytes, is_metered=True)
+    return pacing.PendingChunk(pacing.TrafficKind.SESSIONS, size_bytes, is_metered=True)
 
 
 def may_long_poll(session: sessions.Session) -> bool:

@@ -104,7 +104,7 @@ def _servers_with_short_name(
 def _role_on(ctx: context.RequestContext, server: _Server, name: str) -> expansion.PlacedRole | None:
     """Return the role of a server that has this full name or, failing that, this short name."""
     roles = [one for one in ctx.state.expanded.by_server.get(server, ()) if one.type not in model.CORE_TYPES]
-    copies = (one for one in roles if role_copies.is_copy(name, one.name, server, one.site or ""))
+    copies = (one for one in roles if role_copies.is_qualified_name(name, one.name, server, one.site or ""))
     return next((one for one in roles if one.name == name), None) or next(copies, None)
 
 

@@ -124,7 +124,7 @@ def decode(data: bytes) -> Seed:
     """Decode the file with the initial configuration (the seed). Raises `DamagedError` if it cannot be read, and
     `NewerError` if a newer version wrote it.
     """
-    format_number.check(FILE, format_number.read(data), _FORMAT)
+    format_number.check_supported(FILE, format_number.read_version(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_SeedFile)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -65,7 +65,7 @@ class HighWater:
         data = self._disk.read(NAME)
         if data is None:
             return None
-        format_number.check(NAME, format_number.read(data, msgspec.json))
+        format_number.check_supported(NAME, format_number.read_version(data, msgspec.json))
         try:
             return msgspec.json.decode(data, type=Mark)
         except (msgspec.DecodeError, UnicodeDecodeError):

@@ -124,7 +124,7 @@ class Log:
             )
         new_events += self._server_events(now, reasons)
         if now.state and now.state != _RUNNING and not self._has_recorded_rollout_end(now):
-            summary = wording.servers_ready(*now.numbers)
+            summary = wording.format_servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
             new_events.append(
                 records.Event(now.wall, "rollout", now.version, before=before, now=now.state, reason=summary)

@@ -25,7 +25,7 @@ class _LastServerCounts(msgspec.Struct, frozen=True):
     or None if it never has.
     """
     tried: float
-    counts: measurements.Counts | None
+    counts: measurements.ServerMetrics | None
 
 
 class Totals:
@@ -54,7 +54,7 @@ class Totals:
         self._known[server] = _LastServerCounts(None, now, known.counts)
 
     def record_counts(
-        self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
+        self, server: names.ServerId, epoch: names.Epoch, counts: measurements.ServerMetrics, now: float
     ) -> None:
         """Update the totals with the restarts that a server has counted since its previous report. `epoch`
         identifies the server's latest ack at the time of the poll, by boot counter and sequence number.

@@ -282,10 +282,10 @@ def _count_roles(
     """
     state, problems = _role_state_and_reason(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
-        if not wanted or name_lists.matches(wanted, kind):
+        if not wanted or name_lists.passes_filter(wanted, kind):
             counts[kind][state] += number
     for role, kind, _ in laid.roles if problems else ():
-        if role in problems and name_lists.matches(wanted, kind):
+        if role in problems and name_lists.passes_filter(wanted, kind):
             counts[kind][state] -= 1
             counts[kind][_role_state_and_reason(place, problems[role])[0]] += 1
             if not counts[kind][state]:
@@ -302,7 +302,7 @@ def _role_rows(ctx: context.RequestContext, place: _ServerEntry, wanted: str) ->
     is_scheduled = place.condition.progress == conditions.SCHEDULED
     scheduled = health.roles_changed_by_awaited(ctx, place.server, ack) if ack and is_scheduled else None
     for role, kind, node in placement_index.for_server(ctx, place.server).roles:
-        if name_lists.matches(wanted, kind) and (place.only is None or role in place.only):
+        if name_lists.passes_filter(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _role_state_and_reason(place, problems.get(role))
             template = documented[role].like or ""
             own = ack and by_application.ack_for_applications(

@@ -67,7 +67,7 @@ async def _filter_event(
     if event.kind == "hold":
         return event if _is_hold_event_relevant(ctx, request, event) else None
     if event.kind in {"server", "site", "failover", "job"}:
-        matches = name_lists.matches(request.site, event.site) and name_lists.matches(
+        matches = name_lists.passes_filter(request.site, event.site) and name_lists.passes_filter(
             request.server, event.server
         )
         return event if matches else None
@@ -86,10 +86,10 @@ def _is_hold_event_relevant(
     """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
     whole system is always relevant.
     """
-    if event.site and not name_lists.matches(request.site, event.site):
+    if event.site and not name_lists.passes_filter(request.site, event.site):
         return False
     if not request.server or event.server:
-        return name_lists.matches(request.server, event.server)
+        return name_lists.passes_filter(request.server, event.server)
     places = topology.site_by_server(ctx.state.document)
     return event.site in {
         "",

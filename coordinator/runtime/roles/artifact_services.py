@@ -72,7 +72,7 @@ class CoordinatorArtifacts:
             serves_site=self._site_may_download,
             rank=self._download_priority,
             uplink_bytes_per_s=self._uplink_bytes_per_s,
-            uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.Uplink),
+            uplink=lambda: None if (ctx := leader()) is None else ctx.component(pacing.SharedUplinkSchedule),
             lines=lambda: None if (ctx := leader()) is None else ctx.component(site_lines.SiteBudgets),
             is_urgent=self._is_urgent,
         )

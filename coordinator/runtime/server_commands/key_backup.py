@@ -105,7 +105,7 @@ def restore_trying_passphrases(
 
 
 def _decode_backup(data: bytes) -> Backup:
-    format_number.check("the backup", format_number.read(data), FORMAT)
+    format_number.check_supported("the backup", format_number.read_version(data), FORMAT)
     try:
         backup = msgspec.msgpack.decode(data, type=Backup)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

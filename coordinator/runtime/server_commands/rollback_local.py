@@ -227,7 +227,7 @@ def _print_message(line: str) -> None:
 
 def _status_line(view: apitypes_base.RolloutView) -> str:
     """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
-    line = f"{view.state}: revision {view.version.revision} ({wording.servers_ready(view.ready, view.reachable, view.asked)})"
+    line = f"{view.state}: revision {view.version.revision} ({wording.format_servers_ready(view.ready, view.reachable, view.asked)})"
     for label, servers in (("waiting for", view.blocking), ("absent", view.absent)):
         if servers and view.state != "converged":
             lines = [

@@ -59,7 +59,7 @@ def load_etcd_settings(root: effects.Disk) -> access.Access | None:
     data = root.read(FILE)
     if data is None:
         return None
-    format_number.check(FILE, format_number.read(data, msgspec.json), _FORMAT)
+    format_number.check_supported(FILE, format_number.read_version(data, msgspec.json), _FORMAT)
     try:
         result = msgspec.json.decode(data, type=EtcdSettingsFile)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -78,7 +78,9 @@ def decode(data: bytes) -> HandoverContent:
     """Decode a handover file. Raises `DamagedError` if the file is invalid, and `NewerError` if a newer version
     wrote it.
     """
-    format_number.check("the file from `tiercast store members`", format_number.read(data), _FORMAT)
+    format_number.check_supported(
+        "the file from `tiercast store members`", format_number.read_version(data), _FORMAT
+    )
     try:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -72,7 +72,7 @@ class Execution:
                     detail = detail[: job_messages.DETAIL_CHARACTERS]
                     run = _replace(run, result=job_messages.RUNNING, exit_code=None, detail=detail)
                     await on_retry(run)
-                    await anyio.sleep(units.seconds(params.retry_delay))
+                    await anyio.sleep(units.parse_duration_s(params.retry_delay))
                     run = _replace(run, attempts=run.attempts + 1)
                     run = await self._attempt(run)
             tasks.cancel_scope.cancel()
@@ -93,7 +93,7 @@ class Execution:
         output.begin_run(log)
         result, status, detail = job_messages.TIMED_OUT, None, f"stopped after the timeout of {timeout}"
         try:
-            with anyio.move_on_after(units.seconds(timeout)):
+            with anyio.move_on_after(units.parse_duration_s(timeout)):
                 status = await self._run()
                 result = job_messages.SUCCEEDED if status == 0 else job_messages.FAILED
                 detail = "" if status == 0 else machine.describe(status)
@@ -113,7 +113,7 @@ class Execution:
 
     async def _run(self) -> int | None:
         target, params = self.program, self.program.params
-        start_timeout_s = units.seconds(params.start_timeout)
+        start_timeout_s = units.parse_duration_s(params.start_timeout)
         await server_order.wait_for_dependencies(target, start_timeout_s)
         await startup.install(target)
         target.enforce_limits()
@@ -134,7 +134,7 @@ class Execution:
         if self._process is not None:
             self._tree.begin_stop(self._process)
             launcher.kill(self._process, process_params.signal_number(params.stop.signal), group=False)
-            with anyio.move_on_after(units.seconds(params.stop.timeout)) as timer:
+            with anyio.move_on_after(units.parse_duration_s(params.stop.timeout)) as timer:
                 await launcher.wait(self._process)
             if timer.cancelled_caught:
                 launcher.kill(self._process, machine.SIGKILL, group=True)

@@ -133,7 +133,7 @@ class JobRole:
         place, job = (
             (context.server, context.role) if params.follows is None else (context.site, params.schedule)
         )
-        offset_s = schedule.offset_s(place, job, units.seconds(params.spread))
+        offset_s = schedule.offset_s(place, job, units.parse_duration_s(params.spread))
         name = _zone_name(view.body, context.site)
         zone = rollout_settings.find_zone(name)
         self._unknown_zone = name[:64] if zone is None else ""

@@ -83,15 +83,15 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
             self.stop.check_short("follows")
         if self.schedule is not None:
             schedules.check(self.schedule)
-        elif self.catch_up or units.seconds(self.spread):
+        elif self.catch_up or units.parse_duration_s(self.spread):
             raise ValueError(
                 f"the parameter {'catch_up' if self.catch_up else 'spread'} requires a schedule, but the job has none"
             )
-        if units.seconds(self.spread) > SPREAD_MAX_S:
+        if units.parse_duration_s(self.spread) > SPREAD_MAX_S:
             raise ValueError(f"the job's spread is too long: {self.spread} (limit 24h)")
-        if not 0 < units.seconds(self.timeout) <= TIMEOUT_MAX_S:
+        if not 0 < units.parse_duration_s(self.timeout) <= TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be more than 0s and at most 30d, but it is {self.timeout}")
-        if units.seconds(self.retry_delay) > SPREAD_MAX_S:
+        if units.parse_duration_s(self.retry_delay) > SPREAD_MAX_S:
             raise ValueError(f"retry_delay is too long: {self.retry_delay} (limit 24h)")
         variables = {*self.environment, *(secret.environment or "" for secret in self.secrets.values())}
         job_parameters.validate_declarations(

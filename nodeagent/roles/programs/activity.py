@@ -364,7 +364,7 @@ class ModeController:
             return False
         if self.current_mode != ACTIVE:
             return self.current_mode != STOPPED
-        stop_s = units.seconds(self._control.now().params.stop.timeout)
+        stop_s = units.parse_duration_s(self._control.now().params.stop.timeout)
         return bool(
             self._ready_s
         ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._tracker.stop_at_s(stop_s)
@@ -386,7 +386,10 @@ class ModeController:
         """Note when the active program becomes ready. A program that is still not ready after its `start_timeout`
         counts as ready too, because it may accept writes although its probe fails.
         """
-        now_s, timeout_s = active_state.now_s(), units.seconds(self._control.now().params.start_timeout)
+        now_s, timeout_s = (
+            active_state.now_s(),
+            units.parse_duration_s(self._control.now().params.start_timeout),
+        )
         if (
             self._group
             and not self._ready_s
@@ -443,7 +446,7 @@ class ModeController:
     def _desired_mode(self) -> InstanceMode:
         self._read_grant()
         params = self._control.now().params
-        stop_s = units.seconds(params.stop.timeout)
+        stop_s = units.parse_duration_s(params.stop.timeout)
         wanted = self._tracker.desired_mode(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
         if wanted == ACTIVE and not is_running and (self._lacks_data() or self._is_doubted()):
@@ -500,7 +503,7 @@ class ModeController:
     async def _stop(self) -> None:
         params, began_s = self._control.now().params, active_state.now_s()
         timeout_s, is_handover = (
-            units.seconds(params.stop.timeout),
+            units.parse_duration_s(params.stop.timeout),
             self.current_mode == ACTIVE and self._tracker.in_handover,
         )
         self._sample_files()

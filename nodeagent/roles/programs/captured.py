@@ -70,7 +70,7 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
 
 def outcome(command: effects.Command, status: int | None, output: bytearray) -> Outcome:
     """Return the result of a command, with its output on one line and without secrets."""
-    masked = masking.for_log(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
+    masked = masking.masker_for_log(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
     lines = [line.strip() for line in masked.decode(errors="replace").splitlines()]
     return Outcome(status, " / ".join(line for line in lines if line))
 

@@ -318,7 +318,7 @@ class Program:
             encodings = secret_params.encodings(self._secrets[key])
             for kind in (secret_references.IN_URL, secret_references.IN_JSON):
                 if key in placeholders.names_of_kind(text, kind):
-                    masking.for_log(self.context.log_path).add(
+                    masking.masker_for_log(self.context.log_path).add(
                         encodings[kind].encode(errors="surrogateescape")
                     )
             values |= {(kind, key): value for kind, value in encodings.items()}

@@ -45,7 +45,7 @@ class Record:
     def last_lines(self) -> tuple[str, ...]:
         """Return the last lines that the latest run printed."""
         lines = output.latest_run_lines(self._log, exits.OUTPUT_BYTES)
-        return tuple(redaction.without_secrets(line) for line in lines[-OUTPUT_LINES:])
+        return tuple(redaction.redact_tokens(line) for line in lines[-OUTPUT_LINES:])
 
     def _save(self, history: program_messages.History) -> None:
         self._history = history

@@ -49,19 +49,19 @@ def _free_bytes(root: pathlib.Path) -> int | None:
 
 def counts(
     now: server_status.Status, histories: Mapping[str, program_messages.History]
-) -> measurements.Counts:
+) -> measurements.ServerMetrics:
     """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
     programs, and the expiry of its certificate.
     """
     restarts = {name: history.restarts for name, history in histories.items() if history.restarts}
-    return measurements.Counts(restarts, now.certificate_until)
+    return measurements.ServerMetrics(restarts, now.certificate_until)
 
 
 def metric_families(
     now: server_status.Status, histories: Mapping[str, program_messages.History], machine: ResourceUsage
 ) -> Iterator[measurements.Family]:
     """Yield all metrics of the server."""
-    value, values = measurements.value, measurements.values
+    value, values = measurements.value, measurements.single_label_metric
     facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
     yield measurements.labelled_values("server_info", "This server", [(facts, 1)])
     ready = now.level in {messages.Level.READY.label, messages.Level.RELEASED.label}
@@ -129,4 +129,6 @@ def _of_roles(
     began: dict[str, float] = {
         name: history.began for name, history in sorted(histories.items()) if history.began
     }
-    yield measurements.values("role_start_timestamp_seconds", "When a program was started", "role", began)
+    yield measurements.single_label_metric(
+        "role_start_timestamp_seconds", "When a program was started", "role", began
+    )

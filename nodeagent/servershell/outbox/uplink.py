@@ -231,7 +231,7 @@ class Uplink:
                     by_template={template: part.entries} if part.entries else {},
                 )
             )
-        return backlog.total(parts)
+        return backlog.combine_backlogs(parts)
 
     def _cause(self, template: str, waiting: backlog.Backlog) -> str:
         if self._receipt is None:

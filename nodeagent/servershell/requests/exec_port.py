@@ -120,7 +120,7 @@ class Connection(exec_stream.Stream):
         program does not wait for a reader.
         """
         with anyio.move_on_after(DELIVER_S), contextlib.suppress(OSError):
-            while self._input or tcp.has_unsent(connection):
+            while self._input or tcp.has_unacknowledged_data(connection):
                 with contextlib.suppress(BlockingIOError):
                     del self._input[: connection.send(self._input)]
                 with contextlib.suppress(BlockingIOError):

@@ -121,7 +121,7 @@ def get(  # noqa: PLR0913 one for each option
         kv_listing.print_table(console, noted())
     kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
     if not any(sizes) and not prefix:
-        console.message(f"no such key: {wording.one_line(key)}")
+        console.message(f"no such key: {wording.escape_line_breaks(key)}")
         return exits.Exit.UNEXPECTED
     return exits.Exit.OK
 
@@ -309,7 +309,7 @@ def _txn_result_lines(done: apitypes_kv.Done) -> Iterator[str]:
         else:
             yield f"get: {printing.count(len(response.items), 'key')}"
             yield from (
-                f"  {wording.one_line(item.name)} = {item.data.decode('utf-8', 'backslashreplace')}"
+                f"  {wording.escape_line_breaks(item.name)} = {item.data.decode('utf-8', 'backslashreplace')}"
                 for item in response.items
             )
 
@@ -420,7 +420,7 @@ def _current(
 
 
 def _format_event(event: apitypes_kv.Event) -> str:
-    head = f"{event.item.mod_revision}  {event.type:<6}  {wording.one_line(event.item.name)}"
+    head = f"{event.item.mod_revision}  {event.type:<6}  {wording.escape_line_breaks(event.item.name)}"
     return (
         head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
     )

@@ -196,7 +196,7 @@ def _absolute_key(name: bytes, number: int) -> bytes:
 
 
 def _name(key: bytes) -> str:
-    return wording.one_line(key.decode("utf-8", "backslashreplace"))
+    return wording.escape_line_breaks(key.decode("utf-8", "backslashreplace"))
 
 
 # --- the system -------------------------------------------------------------------------------------------------------

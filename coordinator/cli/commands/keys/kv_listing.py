@@ -19,7 +19,7 @@ Pages = Iterable[tuple[kv.Ranged, bytes]]
 def print_names(console: session.Session, pages: Pages) -> None:
     for page, _body in pages:
         if page.items:
-            console.say("\n".join(wording.one_line(item.name) for item in page.items))
+            console.say("\n".join(wording.escape_line_breaks(item.name) for item in page.items))
 
 
 def print_values(console: session.Session, pages: Pages, *, alone: bool) -> None:
@@ -37,7 +37,13 @@ def _row(item: kv.Item) -> tuple[str, ...]:
     data = item.data
     value = data.decode("utf-8", "backslashreplace")
     cut = value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
-    return wording.one_line(item.name), cut, str(item.mod_revision), str(item.version), str(item.lease or "")
+    return (
+        wording.escape_line_breaks(item.name),
+        cut,
+        str(item.mod_revision),
+        str(item.version),
+        str(item.lease or ""),
+    )
 
 
 def print_structured(console: session.Session, pages: Pages, form: str) -> None:

@@ -152,7 +152,7 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
                 if taken.item is None:
                     continue
                 code, signals = _process(console, taken.item, taken.id, lease, mark)
-                name = wording.one_line(taken.item.name)
+                name = wording.escape_line_breaks(taken.item.name)
                 if signals:  # a command that was signalled to stop may exit with 0 without having finished
                     console.message(f"the command was interrupted, so {name} was not removed")
                     return kv_programs.SIGNALLED + signals[0]
@@ -224,7 +224,7 @@ def _process(
         return kv_lock.run(
             console,
             lease,
-            f"the claim on {wording.one_line(item.name)}",
+            f"the claim on {wording.escape_line_breaks(item.name)}",
             variables,
             value.fileno(),
             is_tied=True,

@@ -193,7 +193,7 @@ class Forwarder:
     def _close(self, connection: socket.socket, pump: inputs.StreamedInput, *, is_reset: bool) -> None:
         """Close a connection, but only after the thread that reads its descriptor has ended."""
         pump.abandon()
-        while tcp.has_unsent(connection):
+        while tcp.has_unacknowledged_data(connection):
             self._console.sleep(tcp.DELIVERY_PAUSE_S)
         if is_reset:
             _reset_on_close(connection)

@@ -94,7 +94,7 @@ def _policy(ctx: context.RequestContext, *, can_revert: bool) -> rollout_record.
         return rollout_record.Policy()
     section = rollout_settings.of_application(ctx.state.document, ctx.track)
     return rollout_record.Policy(
-        healthy_s=units.seconds(section.stage_time), auto_revert=section.auto_revert and can_revert
+        healthy_s=units.parse_duration_s(section.stage_time), auto_revert=section.auto_revert and can_revert
     )
 
 

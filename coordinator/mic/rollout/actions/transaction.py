@@ -523,7 +523,7 @@ class Transaction:
 
     def add_event(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
         """Add an event to the event log. `changed` summarises the change when a rollout begins."""
-        trace = trace_context.read("" if self.caller is None else self.caller.trace)
+        trace = trace_context.parse_traceparent("" if self.caller is None else self.caller.trace)
         self._events.append(
             records.Event(
                 self.ctx.clock.wall(),

@@ -65,7 +65,7 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
         revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
         sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
     return (
-        measurements.values(
+        measurements.single_label_metric(
             "application_revision",
             "The last active revision that changed an application",
             "application",

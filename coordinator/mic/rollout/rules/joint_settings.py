@@ -53,7 +53,7 @@ def combine(sections: _Sections, members: Sequence[cohorts.AffectedServer]) -> C
         )
     section = model.Rollout(
         stages=stages,
-        stage_time=max((one.stage_time for one in watching or sections.values()), key=units.seconds),
+        stage_time=max((one.stage_time for one in watching or sections.values()), key=units.parse_duration_s),
         keep=max(one.keep for one in sections.values()),
         by="site" if by_site else "server",
         keep_per=keep_per,

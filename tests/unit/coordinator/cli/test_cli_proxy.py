@@ -41,7 +41,7 @@ def test_the_lower_case_variable_wins_and_an_empty_one_is_ignored():
 def test_an_unusable_proxy_is_reported_without_its_password(url):
     setting = proxy.Proxy("HTTPS_PROXY", url)
     with pytest.raises(proxy.ProxyError) as caught:
-        setting.tunnel("hq:8443", 1.0)
+        setting.open_tunnel("hq:8443", 1.0)
     assert "secret" not in f"{caught.value} {setting.label}"
 
 

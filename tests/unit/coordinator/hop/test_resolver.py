@@ -91,10 +91,10 @@ async def test_an_attempt_that_hangs_does_not_hold_up_the_next_one():
     async def succeed():
         return "a socket"
 
-    assert await tcp.race([(0, hang), (0.01, refuse), (3600, succeed)]) == (2, "a socket")
+    assert await tcp.race_connections([(0, hang), (0.01, refuse), (3600, succeed)]) == (2, "a socket")
     await cancelled.wait()
     with pytest.raises(ConnectionRefusedError):
-        await tcp.race([(0, refuse), (3600, refuse)])
+        await tcp.race_connections([(0, refuse), (3600, refuse)])
 
 
 @pytest.mark.parametrize("status", [b"200 OK", b"403 Forbidden"])

@@ -137,4 +137,4 @@ def test_a_ledger_with_another_mark_in_every_file_is_newer_and_in_one_file_damag
     ],
 )
 def test_the_number_of_a_format(data: bytes, codec: Any, number: int) -> None:
-    assert format_number.read(data, codec) == number
+    assert format_number.read_version(data, codec) == number

@@ -43,7 +43,7 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     counts = {"web1": {"crash": 3, "another reason": 9}}
     tree.answers[operations.COUNTS.name] = (
         "",
-        msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0)),
+        msgspec.json.encode(measurements.ServerMetrics(counts, 1_800_000_000.0)),
     )
     for server in ids.values():
         tree.connect(server)
@@ -61,7 +61,7 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     counts["web1"] = {"crash": 5, "another reason": 10}
     tree.answers[operations.COUNTS.name] = (
         "",
-        msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0)),
+        msgspec.json.encode(measurements.ServerMetrics(counts, 1_800_000_000.0)),
     )
     world.clock.now += 20
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(problem,))
@@ -117,7 +117,7 @@ def test_a_server_is_polled_again_after_a_change_an_hour_or_a_timeout() -> None:
     totals.record_miss(server, 0.0)
     assert totals.due_servers(facts(1), 9.0) == []
     assert totals.due_servers(facts(1), 10.0) == [server]
-    totals.record_counts(server, names.Epoch(1, 1), measurements.Counts(), 10.0)
+    totals.record_counts(server, names.Epoch(1, 1), measurements.ServerMetrics(), 10.0)
     assert totals.due_servers(facts(1), 100.0) == []
     assert totals.due_servers(facts(2), 100.0) == [server]
     assert totals.due_servers(facts(1), 3610.0) == [server]
@@ -127,7 +127,7 @@ def test_a_total_never_falls_and_counts_from_the_first_answer() -> None:
     totals, server = server_counts.Totals(), names.ServerId("a")
     seen = []
     for number in (7, 9, 2, 4):  # a role that was moved away and back begins anew
-        counts = measurements.Counts({"web1": {"crash": number}})
+        counts = measurements.ServerMetrics({"web1": {"crash": number}})
         totals.record_counts(server, names.Epoch(1, number), counts, 0.0)
         totals.record_miss(server, 0.0)
         seen.append(totals.restarts["crash"])
@@ -160,9 +160,9 @@ def test_a_server_names_its_nodes_roles_and_programs() -> None:
     assert shown['tiercast_role_restarts_total{reason="probe",role="web1"}'] == 0
     assert shown['tiercast_role_healthy{role="web1",type="process"}'] == 0
     assert shown['tiercast_role_healthy{role="we\\"b\\n2",type="process"}'] == 1
-    assert own_metrics.counts(NOW, {**histories, "web2": program_messages.History()}) == measurements.Counts(
-        {"web1": {"crash": 4, "change": 1}}, 1_800_000_000.0
-    )
+    assert own_metrics.counts(
+        NOW, {**histories, "web2": program_messages.History()}
+    ) == measurements.ServerMetrics({"web1": {"crash": 4, "change": 1}}, 1_800_000_000.0)
 
 
 def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:

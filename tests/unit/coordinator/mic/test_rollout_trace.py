@@ -40,14 +40,14 @@ Took, Step = stopwatch.Timings, traces.Step
     ],
 )
 def test_a_header_is_read_as_the_standard_says(header: str, known: bool) -> None:
-    assert (trace_context.read(header) is not None) == known
+    assert (trace_context.parse_traceparent(header) is not None) == known
 
 
 def test_a_rollout_is_a_span_below_its_cause() -> None:
-    own = trace_context.read(trace_context.rollout_header(CAUSE, "r2-aa"))
+    own = trace_context.parse_traceparent(trace_context.rollout_header(CAUSE, "r2-aa"))
     assert own is not None
     assert (own.trace, own.flags) == ("4bf92f3577b34da6a3ce929d0e0e4736", "01")
-    assert own.span == trace_context.span_id("r2-aa") != "00f067aa0ba902b7"
+    assert own.span == trace_context.derive_span_id("r2-aa") != "00f067aa0ba902b7"
     assert trace_context.rollout_header("nonsense", "r2-aa") == ""
 
 

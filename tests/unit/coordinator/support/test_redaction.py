@@ -58,10 +58,14 @@ def test_an_exception_is_described_without_the_input_that_it_quotes(what: str) -
             raise ExceptionGroup(f"with {SECRET}", [wrong, RuntimeError(SECRET)]) from wrong
 
     for wrong in (raised(QUOTING[what]), raised(act)):
-        for shown in (redaction.reason(wrong), redaction.summary(wrong), redaction.stack(wrong)):
+        for shown in (
+            redaction.reason(wrong),
+            redaction.summary(wrong),
+            redaction.format_safe_traceback(wrong),
+        ):
             assert SECRET not in shown
             assert shown
-    assert __name__.rpartition(".")[2] in redaction.stack(wrong)
+    assert __name__.rpartition(".")[2] in redaction.format_safe_traceback(wrong)
 
 
 def test_a_message_without_input_is_kept() -> None:

@@ -390,7 +390,7 @@ class _Reader:
         )
 
     def _take_header(self, name: str, payload: bytes) -> None:
-        format_number.check(name, format_number.read(payload), FORMAT)
+        format_number.check_supported(name, format_number.read_version(payload), FORMAT)
         try:
             header = _DECODER.decode(payload)
         except msgspec.MsgspecError as error:

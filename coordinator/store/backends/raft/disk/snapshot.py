@@ -136,7 +136,7 @@ def _header(name: str, data: bytes) -> tuple[Header, int]:
     parsed = records.read(data, 0, 0)
     if parsed is None or parsed.record.kind != records.HEADER:
         raise _damage_error(name, "the file header is invalid")
-    format_number.check(name, format_number.read(parsed.record.payload), FORMAT)
+    format_number.check_supported(name, format_number.read_version(parsed.record.payload), FORMAT)
     try:
         header = _DECODER.decode(parsed.record.payload)
     except msgspec.MsgspecError as error:
