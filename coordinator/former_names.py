@@ -1460,12 +1460,17 @@ BY_MODULE: dict[str, str] = {
     "coordinator.support.trace_context": "of_rollout=rollout_header read=parse_traceparent span=derive_span_id",
     "coordinator.support.units": "newer_spellings=unsupported_spellings seconds=parse_duration_s written_size=format_size",
     "coordinator.support.wording": "servers_ready=format_servers_ready",
-    "coordinator.trust.authority": "bundle=encode_bundle enrolled=create_identity program_mark=program_hmac unbundle=decode_bundle",
-    "coordinator.trust.certificate_renewal": "Renewed=RenewalResponse Wanted=VerifiedRequest",
+    "coordinator.trust.authority": (
+        "Authority.first_trust=initial_trust_bundle Bundle=EnrollmentBundle bundle=encode_bundle "
+        "enrolled=create_identity issue=issue_server_certificate issue_program=issue_token_certificate "
+        "program_mark=token_certificate_hmac unbundle=decode_bundle"
+    ),
+    "coordinator.trust.certificate_renewal": "Renewed=RenewalResponse Wanted=VerifiedRequest read=verify_request",
     "coordinator.trust.certificates": (
-        "Span=Validity belonging=verify_identity is_of=is_signed_by named=server_identity "
-        "of_program=issue_program of_server=issue_server of_web=issue_https program=program_identity "
-        "root=create_root succeeded=cross_sign"
+        "Span=Validity authority_id=ca_key_identifier belonging=verify_identity is_of=is_signed_by "
+        "issued_after=earliest_issue_time named=server_identity of_program=issue_token_certificate "
+        "of_server=issue_server of_web=issue_https program=program_identity root=create_root "
+        "succeeded=cross_sign"
     ),
     "coordinator.trust.connection_limit": (
         "Crowd=PendingConnections PendingConnections.enter=register PendingConnections.leave=unregister "
@@ -1475,19 +1480,24 @@ BY_MODULE: dict[str, str] = {
         "Line=JoinToken issued=issue_token pin=ca_fingerprint same=proofs_equal says_leave=is_valid_leave "
         "secret=derive_secret signed_leave=sign_leave vouched=verify_server"
     ),
-    "coordinator.trust.passphrases": "former=legacy_variants sealed=encrypt unsealed=decrypt",
+    "coordinator.trust.passphrases": "check=check_length former=legacy_variants sealed=encrypt unsealed=decrypt",
     "coordinator.trust.passwords": "checked=validate hashed=hash_password usable=is_usable_hash",
+    "coordinator.trust.peers": "ProgramIdentity=TokenCertIdentity",
     "coordinator.trust.sealing": "opened=decrypt sealed=encrypt",
-    "coordinator.trust.secret_transfer": "Download.take=handle_response Piece=SecretChunk Wanted=SecretQuery read=verify_request",
+    "coordinator.trust.secret_transfer": (
+        "Download.take=handle_response Piece=SecretChunk Wanted=SecretQuery read=verify_request "
+        "respond=encrypt_chunk"
+    ),
     "coordinator.trust.signing": (
         "Keyring.proved=verify_envelope Keyring.renewed=verify_update "
         "Keyring.trusting=from_trusted_bundle Signer.unendorsed=unendorsed_key opened=decode_envelope "
-        "unverified=decode_unverified"
+        "root_id=ca_short_id unverified=decode_unverified"
     ),
     "coordinator.trust.tls": (
         "door_context=join_server_context identified=identity_from_der identified_pem=identity_from_pem "
         "stranger_context=join_client_context"
     ),
+    "coordinator.trust.tokens": "identifier=public_id",
     "nodeagent.basedrole.events": (
         "Awaiting=AwaitingChanged DesiredRole.identity=state_name DesiredRole.place=restart_key "
         "GivenUp=CrashLoop Recalled=LastGoodLoaded Remember=SaveLastGood Reported=HealthReported "

@@ -256,7 +256,7 @@ async def authenticate(
     """Return the account that a token belongs to. `fallback` is used only if the store contains no tokens at all.
     Raises `UnauthenticatedError` if the token is missing, unknown or expired.
     """
-    identifier = tokens.identifier(text)
+    identifier = tokens.public_id(text)
     if identifier is None:
         raise errors.UnauthenticatedError(
             "the request has no valid Tiercast token",
@@ -277,7 +277,7 @@ def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
 
 
 def _require_matching_token(text: str, record: TokenRecord | None) -> TokenRecord:
-    if record is None or record.id != tokens.identifier(text) or not tokens.matches(text, record.digest):
+    if record is None or record.id != tokens.public_id(text) or not tokens.matches(text, record.digest):
         raise _unknown_token_error()
     return record
 

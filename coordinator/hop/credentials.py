@@ -106,4 +106,4 @@ class Credentials:
 
 
 def _ids(roots: Iterable[bytes]) -> frozenset[str]:
-    return frozenset(certificates.authority_id(root) for root in roots)
+    return frozenset(certificates.ca_key_identifier(root) for root in roots)

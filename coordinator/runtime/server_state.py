@@ -147,7 +147,9 @@ def with_current_certificate(
     ranks = {root.strip(): rank for rank, root in enumerate(trust.content.roots, 1)}
     if ranks.get(keys.ca_pem.strip(), 0) <= ranks.get(old.ca_pem.strip(), 0):
         return home
-    certificate = authority.issue(keys, old.server_id, certificates.public_pem(old.key_pem), clock.wall())
+    certificate = authority.issue_server_certificate(
+        keys, old.server_id, certificates.public_pem(old.key_pem), clock.wall()
+    )
     identity = msgspec.structs.replace(old, cert_pem=certificate, ca_pem=keys.ca_pem)
     own = credentials.Credentials(identity, clock, trust.content.roots)
     return msgspec.structs.replace(home, identity=identity, own=own)

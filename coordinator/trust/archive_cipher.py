@@ -43,7 +43,7 @@ def encrypt(pieces: Iterable[bytes], passphrase: str, version: int = format_numb
     """Yield the encrypted form of the concatenated `pieces`, marked with the format `version`. Raises `UsageError` if
     the passphrase is too short.
     """
-    passphrases.check(passphrase)
+    passphrases.check_length(passphrase)
     salt = os.urandom(passphrases.SALT_BYTES)
     parameters = _PARAMETERS.pack(_MAGICS[version], passphrases.COST.bit_length() - 1, salt)
     cipher = aead.AESGCM(passphrases.derive_key(passphrase, salt, passphrases.COST))

@@ -71,7 +71,7 @@ class Authority(msgspec.Struct, frozen=True):
         """
         return (secret_values.derive_key(self.signing_private), *self.former_secret_keys)
 
-    def first_trust(self) -> bytes:
+    def initial_trust_bundle(self) -> bytes:
         """Return the signed trust bundle with which a new cluster starts."""
         signer = self.signer()
         body = signing.TrustBody(1, 1, (signer.unendorsed_key(),), (self.ca_pem,))
@@ -210,7 +210,7 @@ class Identity(msgspec.Struct, frozen=True):
         )
 
 
-class Bundle(msgspec.Struct, frozen=True):
+class EnrollmentBundle(msgspec.Struct, frozen=True):
     """The identity, trust bundle, membership record and parent addresses that a new server needs for its first
     start. The data must be kept secret, because it contains the server's private key.
     """
@@ -243,7 +243,9 @@ def create_authority(cluster: names.ClusterId, wall_s: float) -> Authority:
     return Authority(cluster, issuer.key_pem, issuer.ca_pem, private)
 
 
-def issue(authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float) -> bytes:
+def issue_server_certificate(
+    authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float
+) -> bytes:
     """Issue a certificate for a server's public key. Return the certificate, followed by the cross-certificates
     that link it to the cluster's former CAs. The public key and the result are in PEM format.
 
@@ -264,15 +266,15 @@ def issue_https(
     return b"".join((leaf, *authority.chain))
 
 
-def program_hmac(authority: Authority, token: str) -> str:
-    """Return the HMAC (`ProgramIdentity.mark`) that is embedded in a client certificate for an API token. The
+def token_certificate_hmac(authority: Authority, token: str) -> str:
+    """Return the HMAC (`TokenCertIdentity.mark`) that is embedded in a client certificate for an API token. The
     coordinator uses the HMAC to recognise certificates that it has issued. The HMAC changes when the signing key is
     rotated, but not when the CA is rotated.
     """
     return hmac.new(authority.signing_private, f"program certificate {token}".encode(), "sha256").hexdigest()
 
 
-def issue_program(
+def issue_token_certificate(
     authority: Authority,
     token: str,
     name: str,
@@ -286,9 +288,9 @@ def issue_program(
 
     Raises `IdentityError` if the key is not P-256.
     """
-    mark = program_hmac(authority, token)
-    program = peers.ProgramIdentity(token, authority.cluster, mark=mark)
-    leaf = certificates.issue_program(
+    mark = token_certificate_hmac(authority, token)
+    program = peers.TokenCertIdentity(token, authority.cluster, mark=mark)
+    leaf = certificates.issue_token_certificate(
         _issuer(authority), program, name, public, span, common_name=common_name
     )
     return b"".join((leaf, *authority.chain))
@@ -297,7 +299,7 @@ def issue_program(
 def create_identity(authority: Authority, server_id: names.ServerId, wall_s: float) -> Identity:
     """Create a server identity with a newly generated key."""
     key_pem = certificates.new_key()
-    cert_pem = issue(authority, server_id, certificates.public_pem(key_pem), wall_s)
+    cert_pem = issue_server_certificate(authority, server_id, certificates.public_pem(key_pem), wall_s)
     return Identity(server_id, authority.cluster, key_pem, cert_pem, authority.ca_pem)
 
 
@@ -310,7 +312,7 @@ def encode_bundle(
     return msgspec.json.format(msgspec.json.encode(file), indent=2) + b"\n"
 
 
-def decode_bundle(data: bytes) -> Bundle:
+def decode_bundle(data: bytes) -> EnrollmentBundle:
     """Decode the identity file that `server enroll` wrote. Raises `DamagedError` if the file is invalid, or if its
     key, certificate and CA do not belong together.
     """
@@ -331,7 +333,7 @@ def decode_bundle(data: bytes) -> Bundle:
         detail = f"{file.tiercast} (expected {BUNDLE_VERSION})"
         raise errors.DamagedError(f"the identity file has an unsupported format version: {detail}", hint=hint)
     identity = _verified_identity(file.key_pem, file.cert_pem, file.ca_pem)
-    return Bundle(identity, file.trust, file.admission, file.parents)
+    return EnrollmentBundle(identity, file.trust, file.admission, file.parents)
 
 
 def _issuer(authority: Authority) -> certificates.Issuer:

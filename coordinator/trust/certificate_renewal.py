@@ -65,13 +65,13 @@ def request(
     already uses the new key.
     """
     csr = certificates.signing_request(new_pem, server_id)
-    statement = _statement(cluster, server_id, csr, uses=uses)
+    statement = _bytes_to_sign(cluster, server_id, csr, uses=uses)
     signature = certificates.private_key(old_pem).sign(statement, ec.ECDSA(hashes.SHA256()))
     renewal_request = Request(server_id, csr, certificates.public_pem(old_pem), uses, signature)
     return msgspec.msgpack.encode(renewal_request)
 
 
-def read(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
+def verify_request(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
     """Decode and verify a certificate renewal request. Raises `UnauthenticatedError` if the request cannot be
     decoded, contains an unsupported key, or has an invalid signature. The caller must check that the key that
     signed the request belongs to the requesting server.
@@ -84,7 +84,7 @@ def read(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
         public = new_key.public_bytes(serialization.Encoding.PEM, form)
         digest = certificates.key_digest(certificates.public_key(public))
         signer = certificates.public_key(request.public)
-        statement = _statement(cluster, request.server_id, request.csr, uses=request.uses)
+        statement = _bytes_to_sign(cluster, request.server_id, request.csr, uses=request.uses)
         signer.verify(request.signature, statement, ec.ECDSA(hashes.SHA256()))
         is_csr_valid = csr.is_signature_valid
     except exceptions.InvalidSignature as error:
@@ -102,7 +102,7 @@ def read(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
     return VerifiedRequest(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
 
 
-def _statement(cluster: names.ClusterId, server_id: names.ServerId, csr: bytes, *, uses: bool) -> bytes:
+def _bytes_to_sign(cluster: names.ClusterId, server_id: names.ServerId, csr: bytes, *, uses: bool) -> bytes:
     """Return the bytes that the signature of a renewal request covers. Each field is prefixed with its length."""
     parts = (_DOMAIN, _RENEW, cluster.encode(), server_id.encode(), csr, b"uses" if uses else b"")
     return b"".join(len(part).to_bytes(4, "big") + part for part in parts)

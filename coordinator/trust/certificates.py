@@ -158,7 +158,7 @@ def issue_server(
         (x509.SubjectAlternativeName([uri]), False),
         (x509.ExtendedKeyUsage(purposes), False),
     ]
-    return _leaf(issuer, _name(server_id), public, extensions, Validity(wall_s))
+    return _issue_leaf_certificate(issuer, _name(server_id), public, extensions, Validity(wall_s))
 
 
 def issue_https(
@@ -174,12 +174,12 @@ def issue_https(
         (x509.SubjectAlternativeName(result), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH]), False),
     ]
-    return _leaf(issuer, _name(f"{SCHEME} web"), public, extensions, Validity(wall_s))
+    return _issue_leaf_certificate(issuer, _name(f"{SCHEME} web"), public, extensions, Validity(wall_s))
 
 
-def issue_program(
+def issue_token_certificate(
     issuer: Issuer,
-    program: peers.ProgramIdentity,
+    program: peers.TokenCertIdentity,
     name: str,
     public: bytes,
     span: Validity,
@@ -199,10 +199,10 @@ def issue_program(
         (x509.SubjectAlternativeName([uri]), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.CLIENT_AUTH]), False),
     ]
-    return _leaf(issuer, subject, public, extensions, span)
+    return _issue_leaf_certificate(issuer, subject, public, extensions, span)
 
 
-def program_identity(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
+def program_identity(certificate: x509.Certificate) -> peers.TokenCertIdentity | None:
     """Return the identity of the API token for which a client certificate was issued, or None if the certificate
     was not issued for a token.
     """
@@ -215,7 +215,7 @@ def program_identity(certificate: x509.Certificate) -> peers.ProgramIdentity | N
     identifier, _, mark = rest.partition("/")
     if not token or not _ID.fullmatch(cluster) or not _ID.fullmatch(identifier):
         return None
-    return peers.ProgramIdentity(identifier, names.ClusterId(cluster), issuer_id(certificate), mark)
+    return peers.TokenCertIdentity(identifier, names.ClusterId(cluster), issuer_id(certificate), mark)
 
 
 def server_identity(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerId]:
@@ -249,7 +249,7 @@ def server_identity(certificate: x509.Certificate) -> tuple[names.ClusterId, nam
     return names.ClusterId(cluster), names.ServerId(server_id)
 
 
-def authority_id(ca_pem: bytes) -> str:
+def ca_key_identifier(ca_pem: bytes) -> str:
     """Return a CA's key identifier. Certificates refer to their CA by this identifier, because all CAs of a
     cluster have the same name.
 
@@ -316,14 +316,14 @@ def validity(cert_pem: bytes) -> tuple[float, float]:
     return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 
 
-def issued_after(cert_pem: bytes) -> float:
+def earliest_issue_time(cert_pem: bytes) -> float:
     """Return the earliest Unix time at which the certificate can have been issued. If a machine's clock shows an
     earlier time, the clock is slow.
     """
     return x509.load_pem_x509_certificate(cert_pem).not_valid_before_utc.timestamp()
 
 
-def _leaf(
+def _issue_leaf_certificate(
     issuer: Issuer, subject: x509.Name, public: bytes, extensions: _Extensions, span: Validity
 ) -> bytes:
     key = public_key(public)

@@ -99,7 +99,7 @@ def derive_secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> 
     key = serialization.load_pem_private_key(ca_key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     number = key.private_numbers().private_value.to_bytes((key.key_size + 7) // 8, "big")
-    info = _statement(_SECRET, cluster.encode(), line_id.encode())
+    info = _bytes_to_sign(_SECRET, cluster.encode(), line_id.encode())
     return hkdf.HKDF(hashes.SHA256(), SECRET_BYTES, cluster.encode(), info).derive(number).hex()
 
 
@@ -112,14 +112,14 @@ def request_proof(line: JoinToken, cluster: names.ClusterId, public: bytes, wall
     """Return the HMAC with which a joining machine proves that it knows the join token's secret. The HMAC covers
     the public key (DER) to be certified, and `wall_s`, the machine's current time.
     """
-    return _proof(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
+    return _compute_hmac(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
 
 
 def grant_proof(line: JoinToken, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
     """Return the HMAC that authenticates the coordinator's response to a joining machine. The HMAC prevents a relay
     from altering the response on the way.
     """
-    return _proof(line.secret, _GRANT, cluster, line.id, public, grant)
+    return _compute_hmac(line.secret, _GRANT, cluster, line.id, public, grant)
 
 
 def proofs_equal(data: bytes, other: bytes) -> bool:
@@ -134,7 +134,7 @@ def sign_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.Server
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     return public_der(key.public_key()), key.sign(
-        _leave_statement(cluster, server_id), ec.ECDSA(hashes.SHA256())
+        _leave_bytes_to_sign(cluster, server_id), ec.ECDSA(hashes.SHA256())
     )
 
 
@@ -148,7 +148,7 @@ def is_valid_leave(
         key = serialization.load_der_public_key(public)
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
-        key.verify(signature, _leave_statement(cluster, server_id), ec.ECDSA(hashes.SHA256()))
+        key.verify(signature, _leave_bytes_to_sign(cluster, server_id), ec.ECDSA(hashes.SHA256()))
     except (exceptions.InvalidSignature, exceptions.UnsupportedAlgorithm, ValueError, TypeError):
         return False
     return True
@@ -165,14 +165,14 @@ def public_der(key: ec.EllipticCurvePublicKey) -> bytes:
     return key.public_bytes(serialization.Encoding.DER, form)
 
 
-def _leave_statement(cluster: names.ClusterId, server_id: names.ServerId) -> bytes:
-    return _statement(_LEAVE, cluster.encode(), server_id.encode())
+def _leave_bytes_to_sign(cluster: names.ClusterId, server_id: names.ServerId) -> bytes:
+    return _bytes_to_sign(_LEAVE, cluster.encode(), server_id.encode())
 
 
-def _proof(key: str, *parts: bytes | str) -> bytes:
+def _compute_hmac(key: str, *parts: bytes | str) -> bytes:
     encoded = [part.encode() if isinstance(part, str) else part for part in parts]
-    return hmac.digest(bytes.fromhex(key), _statement(*encoded), hashlib.sha256)
+    return hmac.digest(bytes.fromhex(key), _bytes_to_sign(*encoded), hashlib.sha256)
 
 
-def _statement(*parts: bytes) -> bytes:
+def _bytes_to_sign(*parts: bytes) -> bytes:
     return b"".join(len(part).to_bytes(4, "big") + part for part in (_DOMAIN, *parts))

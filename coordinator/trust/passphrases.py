@@ -38,7 +38,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
 
 
-def check(passphrase: str) -> None:
+def check_length(passphrase: str) -> None:
     """Raise `UsageError` if the passphrase is too short."""
     if len(passphrase) < CHARACTERS_MIN:
         raise errors.UsageError(
@@ -58,7 +58,7 @@ def legacy_variants(passphrase: str) -> tuple[str, ...]:
 
 def encrypt(data: bytes, passphrase: str) -> bytes:
     """Encrypt `data` with the passphrase. Raises `UsageError` if the passphrase is too short."""
-    check(passphrase)
+    check_length(passphrase)
     header = _Header(COST, BLOCK, LANES, os.urandom(SALT_BYTES), os.urandom(NONCE_BYTES))
     encoded = msgspec.msgpack.encode(header)
     body = aead.AESGCM(_key(header, passphrase)).encrypt(header.nonce, data, MAGIC + encoded)

@@ -19,17 +19,17 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     key: str = ""
     """The hexadecimal sha256 of the peer's public key, as used in its membership record."""
     issuer: str = ""
-    """The `certificates.authority_id` of the CA that issued the peer's certificate."""
+    """The `certificates.ca_key_identifier` of the CA that issued the peer's certificate."""
 
 
-class ProgramIdentity(msgspec.Struct, frozen=True):
+class TokenCertIdentity(msgspec.Struct, frozen=True):
     """The identity in a client certificate that was issued for an API token, as opposed to a server."""
 
     token: str
     """The token's public id."""
     cluster: names.ClusterId
     issuer: str = ""
-    """The `certificates.authority_id` of the CA that issued the certificate."""
+    """The `certificates.ca_key_identifier` of the CA that issued the certificate."""
     mark: str = ""
     """An HMAC by which the coordinator recognises a certificate that it issued for this token. The HMAC does not
     depend on the CA, so it remains valid after a CA rotation.

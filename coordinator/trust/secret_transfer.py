@@ -54,7 +54,7 @@ def sign_request(identity: authority.Identity, name: str, pin: str, offset: int)
     """Return a server's signed request for the chunk at `offset`."""
     wanted = SecretQuery(identity.server_id, certificates.public_pem(identity.key_pem), name, pin, offset)
     key = certificates.private_key(identity.key_pem)
-    signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
+    signature = key.sign(_bytes_to_sign(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
     return msgspec.msgpack.encode(Request(wanted, signature))
 
 
@@ -66,7 +66,7 @@ def verify_request(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, 
     try:
         request = msgspec.msgpack.decode(data, type=Request)
         signer = certificates.public_key(request.wanted.public_pem)
-        signer.verify(request.signature, _statement(cluster, request.wanted), ec.ECDSA(hashes.SHA256()))
+        signer.verify(request.signature, _bytes_to_sign(cluster, request.wanted), ec.ECDSA(hashes.SHA256()))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.UnauthenticatedError("the request for a secret cannot be decoded") from error
     except errors.IdentityError as error:
@@ -78,11 +78,11 @@ def verify_request(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, 
     return request.wanted, certificates.key_digest(signer)
 
 
-def respond(wanted: SecretQuery, payload: bytes) -> SecretChunk:
+def encrypt_chunk(wanted: SecretQuery, payload: bytes) -> SecretChunk:
     """Encrypt the requested chunk of a secret's payload to the public key of the requesting server."""
     start = max(0, wanted.offset)
     return SecretChunk(
-        sealing.encrypt(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted))
+        sealing.encrypt(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient_id(wanted))
     )
 
 
@@ -111,7 +111,7 @@ class Download:
             ) from error
         if not piece.box:
             raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
-        data = sealing.decrypt(identity.key_pem, piece.box, _recipient(self._next_query(identity)))
+        data = sealing.decrypt(identity.key_pem, piece.box, _recipient_id(self._next_query(identity)))
         payload, self._received = self._received + data, b""
         if secret_values.pin_of(int(self._pin.partition("-")[0]), payload) == self._pin:
             return payload
@@ -127,11 +127,11 @@ class Download:
         return SecretQuery(identity.server_id, public_pem, self._name, self._pin, len(self._received))
 
 
-def _statement(cluster: names.ClusterId, wanted: SecretQuery) -> bytes:
+def _bytes_to_sign(cluster: names.ClusterId, wanted: SecretQuery) -> bytes:
     return msgspec.msgpack.encode(("tiercast/1", "secret", cluster, wanted))
 
 
-def _recipient(wanted: SecretQuery) -> str:
+def _recipient_id(wanted: SecretQuery) -> str:
     """Return the recipient id that binds an encrypted chunk to its server, secret version and offset.
 
     The cluster's private keys are encrypted for a server in the same way, but with the plain server id as the

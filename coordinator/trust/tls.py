@@ -26,7 +26,7 @@ def server_context(identity: authority.Identity, roots: Iterable[bytes] = ()) ->
     """Return the TLS context for a parent. `roots` are the trusted CAs; the default is the identity's own CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0  # a resumed session would show the certificate of an earlier connection
-    return _hop_context(context, identity, roots)
+    return _configure_mutual_tls(context, identity, roots)
 
 
 def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) -> ssl.SSLContext:
@@ -36,7 +36,7 @@ def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) ->
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.options &= ~_PAD_CLIENT_HELLO  # saves 240 bytes of every connection on a slow line
-    return _hop_context(context, identity, roots)
+    return _configure_mutual_tls(context, identity, roots)
 
 
 def join_server_context(identity: authority.Identity) -> ssl.SSLContext:
@@ -124,7 +124,7 @@ def identity_from_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> pe
     return identity_from_der(der, cluster, wall_s)
 
 
-def _hop_context(
+def _configure_mutual_tls(
     context: ssl.SSLContext, identity: authority.Identity, roots: Iterable[bytes]
 ) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -35,7 +35,7 @@ def new_token(random: effects.Random) -> Token:
     return Token(identifier, f"tca_{identifier}_{random.token(SECRET_BYTES)}")
 
 
-def identifier(text: str) -> str | None:
+def public_id(text: str) -> str | None:
     """Return the public id within a token, or None if the text is not a token."""
     match = _FORM.fullmatch(text)
     return None if match is None else match[1]

@@ -105,7 +105,9 @@ def join(layout: settings.ServerDirectoryLayout, wanted: JoinOptions, means: Dep
     identity = authority.Identity(grant.server_id, cluster, key_pem, grant.certificate_pem, grant.ca_pem)
     others = tuple(item for item in wanted.places if item != place)
     addresses = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
-    bundle = authority.Bundle(identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses)))
+    bundle = authority.EnrollmentBundle(
+        identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses))
+    )
     proxy_setting.store(layout.root, wanted.proxy)
     root.write(LINE_FILE, wanted.line.id.encode())
     run_server.adopt(layout, bundle)

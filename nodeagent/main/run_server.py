@@ -44,7 +44,7 @@ def adopt_identity(layout: settings.ServerDirectoryLayout, file: pathlib.Path) -
     adopt(layout, authority.decode_bundle(file.read_bytes()))
 
 
-def adopt(layout: settings.ServerDirectoryLayout, bundle: authority.Bundle) -> None:
+def adopt(layout: settings.ServerDirectoryLayout, bundle: authority.EnrollmentBundle) -> None:
     """Create a server's directory from the identity that the server received when it enrolled or joined. Raises
     `SignatureError` and the same errors as `adopt_identity`.
     """
@@ -126,7 +126,7 @@ def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
     the server's identity, return the difference in seconds. Otherwise return 0. A wrong clock causes only a
     warning.
     """
-    return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
+    return max(0.0, certificates.earliest_issue_time(identity.cert_pem) - wall_s)
 
 
 FIRST_PROCESS = 1

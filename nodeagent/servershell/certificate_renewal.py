@@ -144,7 +144,9 @@ class Renewer:
         _begins, until, public = self._parse(identity)
         ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._env.clock.monotonic())
         minutes = round(ahead_s / SKEW_S) * round(SKEW_S / 60)
-        return status.CertificateInfo(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
+        return status.CertificateInfo(
+            signing.ca_short_id(identity.ca_pem), public, until, until < wall, minutes
+        )
 
     def _parse(self, identity: authority.Identity) -> tuple[float, float, str]:
         """Return the start and the end of the certificate's validity, and the public key."""
@@ -210,7 +212,10 @@ class Renewer:
         self._says_from = now + (0.0 if same_key else SAYS_AFTER_S)
         until = certificates.validity(identity.cert_pem)[1]
         _LOG.info(
-            "identity renewed", new_key=not same_key, until=int(until), ca=signing.root_id(identity.ca_pem)
+            "identity renewed",
+            new_key=not same_key,
+            until=int(until),
+            ca=signing.ca_short_id(identity.ca_pem),
         )
 
     def _key(self, old: authority.Identity) -> bytes:

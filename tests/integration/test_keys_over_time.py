@@ -137,7 +137,7 @@ class Field:
 
     def roots(self, *names: str) -> set[str]:
         """Of which CAs their certificates are."""
-        return {signing.root_id(self.identity(name).ca_pem) for name in names}
+        return {signing.ca_short_id(self.identity(name).ca_pem) for name in names}
 
     def pids(self) -> Mapping[str, list[int]]:
         return {
@@ -188,7 +188,7 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
     for what in ("rotate-ca", "rotate-keys", "rotate-ca"):
         field.rotate(what)
     newest = authority.Authority.load(disk.DirectoryDisk(field.world.directory("c1")))
-    root = signing.root_id(newest.ca_pem)
+    root = signing.ca_short_id(newest.ca_pem)
     assert newest.number == 4
     clusters.until(lambda: field.roots("c1") == {root}, "c1 has a certificate of the newest CA")
     clusters.until(
@@ -233,7 +233,7 @@ def _make_old(field: Field, name: str, keys: authority.Authority) -> None:
     """As if it had been given its certificate 400 days ago, and had been away since."""
     old = field.identity(name)
     public = certificates.public_pem(old.key_pem)
-    certificate = authority.issue(keys, old.server_id, public, time.time() - 400 * DAY_S)
+    certificate = authority.issue_server_certificate(keys, old.server_id, public, time.time() - 400 * DAY_S)
     authority.Identity(old.server_id, old.cluster, old.key_pem, certificate, keys.ca_pem).replace(
         disk.DirectoryDisk(field.world.directory(name))
     )

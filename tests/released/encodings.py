@@ -176,8 +176,8 @@ def _proofs() -> dict[str, Any]:
         "join line": line.text,
         "join proof": join_lines.request_proof(line, CLUSTER, b"public", 7.5).hex(),
         "grant proof": join_lines.grant_proof(line, CLUSTER, b"public", b"grant").hex(),
-        "leave statement": join_lines._leave_statement(CLUSTER, SERVER).hex(),
-        "renewal statement": certificate_renewal._statement(CLUSTER, SERVER, b"csr", uses=True).hex(),
+        "leave statement": join_lines._leave_bytes_to_sign(CLUSTER, SERVER).hex(),
+        "renewal statement": certificate_renewal._bytes_to_sign(CLUSTER, SERVER, b"csr", uses=True).hex(),
         "token digest": tokens.digest("tca_0_0"),
         "key digest": certificates.key_digest(certificates.private_key(KEY_PEM).public_key()),
     }
@@ -213,7 +213,7 @@ DECODED: dict[str, Callable[[bytes], bool]] = {
     "sealed box": lambda data: sealing.decrypt(KEY_PEM, data, "server") == b"payload",
     "sealed file": lambda data: passphrases.decrypt(data, PASSWORD) == b"payload",
     "password hash": lambda data: passwords.matches(PASSWORD, data.decode(), passwords.Cost(64, 1)),
-    "renewal request": lambda data: certificate_renewal.read(CLUSTER, data).uses,
+    "renewal request": lambda data: certificate_renewal.verify_request(CLUSTER, data).uses,
     "server certificate": lambda data: (
         certificates.verify_identity(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER)
     ),

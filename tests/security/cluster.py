@@ -103,7 +103,9 @@ class Cluster:
     def identity(self, name: str, wall_s: float) -> authority.Identity:
         """What that server shows over TLS, issued at `wall_s`."""
         pem = private(name)
-        issued = authority.issue(self.authority, sid(name), certificates.public_pem(pem), wall_s)
+        issued = authority.issue_server_certificate(
+            self.authority, sid(name), certificates.public_pem(pem), wall_s
+        )
         return authority.Identity(sid(name), CLUSTER, pem, issued, self.authority.ca_pem)
 
     def sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:

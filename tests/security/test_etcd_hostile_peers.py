@@ -72,7 +72,9 @@ async def serving(directory: pathlib.Path) -> AsyncIterator[Served]:
     async with world.running() as (served, _tree):
         key = certificates.new_key()
         server = await world.enroll(served, "p1", certificates.signing_request(key, "p1").decode())
-        cert = authority.issue(world.authority, server, certificates.public_pem(key), world.clock.wall())
+        cert = authority.issue_server_certificate(
+            world.authority, server, certificates.public_pem(key), world.clock.wall()
+        )
         own = certificates.new_key()
         shown = authority.issue_https(
             world.authority, certificates.public_pem(own), [ADDRESS], ["localhost"], world.clock.wall()

@@ -109,7 +109,7 @@ def test_a_payload_that_makes_no_sense_is_a_signature_error_even_when_it_is_sign
     kind: str, payload: bytes
 ) -> None:
     signer = MADE.signer
-    statement = signing._statement(cluster.CLUSTER, kind, signer.key_id, payload)
+    statement = signing._bytes_to_sign(cluster.CLUSTER, kind, signer.key_id, payload)
     signature = signer._key.sign(statement)
     raw = msgspec.msgpack.encode(signing.Envelope(kind, cluster.CLUSTER, signer.key_id, payload, signature))
     with contextlib.suppress(errors.SignatureError):

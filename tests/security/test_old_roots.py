@@ -47,7 +47,7 @@ class Rotation:
 
     def identity(self, of: authority.Authority, server: names.ServerId) -> authority.Identity:
         key = self.keys[server]
-        made = authority.issue(of, server, certificates.public_pem(key), WALL)
+        made = authority.issue_server_certificate(of, server, certificates.public_pem(key), WALL)
         return authority.Identity(server, CLUSTER, key, made, of.ca_pem)
 
     def own(self, of: authority.Authority, server: names.ServerId) -> credentials.Credentials:
@@ -190,7 +190,7 @@ class Member:
         self.members = tuple(one.member for one in members)
         self.rotation = rotation
         self.own = rotation.own(rotation.new, PARENT)
-        first = rotation.old.first_trust()
+        first = rotation.old.initial_trust_bundle()
         body = signing.Keyring.from_trusted_bundle(first, CLUSTER).body
         content = mirror.Content(
             mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots))
@@ -275,7 +275,7 @@ async def test_etcds_api_asks_with_every_request_for_the_key_and_the_ca_of_the_m
         request = service.Service(served)
 
         async def ask(of: authority.Authority, private: bytes) -> None:
-            pem = authority.issue(of, server, certificates.public_pem(private), WALL)
+            pem = authority.issue_server_certificate(of, server, certificates.public_pem(private), WALL)
             await request.certificates.token_id(Context(pem))
 
         await ask(world.authority, key)

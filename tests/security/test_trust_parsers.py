@@ -35,8 +35,8 @@ def near(whole: bytes) -> st.SearchStrategy[bytes]:
 @given(near(REQUEST))
 def test_a_request_for_a_certificate_proves_itself_or_is_refused(data: bytes) -> None:
     with contextlib.suppress(errors.UnauthenticatedError):
-        found = certificate_renewal.read(CLUSTER, data)
-        assert found == certificate_renewal.read(CLUSTER, REQUEST)
+        found = certificate_renewal.verify_request(CLUSTER, data)
+        assert found == certificate_renewal.verify_request(CLUSTER, REQUEST)
 
 
 @EXAMPLES

@@ -31,7 +31,7 @@ class ClientCertificateChecker:
     def __init__(self, ctx: request_context.RequestContext, *, required: bool = True) -> None:
         self.required = required
         self._at = ctx
-        self._parsed: dict[bytes, peers.PeerIdentity | peers.ProgramIdentity] = {}
+        self._parsed: dict[bytes, peers.PeerIdentity | peers.TokenCertIdentity] = {}
         self._accepted: tuple[object, object] = None, None
         """The server identity and the (immutable) membership records of the last successful check. A check with the
         same two objects is skipped.
@@ -54,13 +54,13 @@ class ClientCertificateChecker:
             return ""
         pems = context.auth_context().get(AUTH_PROPERTY, ())
         identity = self._read(pems[0] if pems else b"")
-        if isinstance(identity, peers.ProgramIdentity):
+        if isinstance(identity, peers.TokenCertIdentity):
             self._check_issuer(identity.issuer, f"token {identity.token}")
             return identity.token
         self._check_server(identity)
         return ""
 
-    def _read(self, pem: bytes) -> peers.PeerIdentity | peers.ProgramIdentity:
+    def _read(self, pem: bytes) -> peers.PeerIdentity | peers.TokenCertIdentity:
         if pem not in self._parsed:
             if len(self._parsed) >= PARSED:
                 self._parsed.clear()
@@ -113,7 +113,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
 
 def identify_owner(
     pem: bytes, cluster: names.ClusterId, wall: float
-) -> peers.PeerIdentity | peers.ProgramIdentity:
+) -> peers.PeerIdentity | peers.TokenCertIdentity:
     """Return the owner of a certificate. Raises `IdentityError` if the certificate belongs to another cluster."""
     try:
         program = certificates.program_identity(x509.load_pem_x509_certificate(pem))
@@ -131,4 +131,4 @@ def _trusted_ca_ids(roots: tuple[bytes, ...]) -> frozenset[str]:
     """Return the IDs of the trusted CAs, given their certificates (`roots`). The coordinator issues every
     certificate itself, so it knows all valid CAs.
     """
-    return frozenset(certificates.authority_id(root) for root in roots)
+    return frozenset(certificates.ca_key_identifier(root) for root in roots)

@@ -228,7 +228,7 @@ class Service:
             await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
         token, token_id = context.token, self.certificates.unverified_token_id(context)
-        if token_id and token and tokens.identifier(token) != token_id:
+        if token_id and token and tokens.public_id(token) != token_id:
             await self.certificates.check_token(token_id)  # otherwise `run_authorized` checks this very token
         try:
             call = base.Call(token, source, "", b"")

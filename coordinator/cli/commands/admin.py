@@ -416,7 +416,7 @@ def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
     console = session.current()
     identifier = (
-        tokens.identifier(token_id.strip()) or token_id
+        tokens.public_id(token_id.strip()) or token_id
     )  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))

@@ -49,7 +49,7 @@ def create(path: str, passphrase_file: str | None) -> int:
             "cannot write an archive to a terminal", hint="redirect standard output, or name a file"
         )
     (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True, warn=console.message)
-    passphrases.check(passphrase)
+    passphrases.check_length(passphrase)
     if odd := secret_input.whitespace_warning(passphrase):
         console.message(f"check the passphrase: {odd}")
     transfer = artifact_transfer.Transfer(console, console.client())

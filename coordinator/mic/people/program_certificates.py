@@ -28,7 +28,7 @@ def issue(
     """
     wall = ctx.clock.wall()
     span = certificates.Validity(wall, (record.expires - wall) / DAY_S)
-    return authority.issue_program(
+    return authority.issue_token_certificate(
         ctx.deps.authority, record.id, record.name, public, span, common_name=bool(ctx.mode(caller))
     ).decode()
 
@@ -73,7 +73,9 @@ def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
         result = certificates.program_identity(x509.load_pem_x509_certificate(data))
         if result is None or result.token != token:
             return False
-        has_valid_mark = hmac.compare_digest(result.mark, authority.program_hmac(ctx.deps.authority, token))
+        has_valid_mark = hmac.compare_digest(
+            result.mark, authority.token_certificate_hmac(ctx.deps.authority, token)
+        )
         return has_valid_mark or any(certificates.is_signed_by(data, root) for root in roots)
     except certificates.UNREADABLE:
         return False

@@ -90,7 +90,7 @@ async def deliver(
             problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
         )
     authenticate(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
-    return secret_transfer.respond(wanted, payload)
+    return secret_transfer.encrypt_chunk(wanted, payload)
 
 
 async def payload_for_server(

@@ -48,7 +48,9 @@ async def encrypt_secrets_for_servers(
                 wanted = secret_transfer.SecretQuery(
                     server_id, public_pem, reference.name, reference.pin, offset
                 )
-                responses[wanted.key] = msgspec.json.encode(secret_transfer.respond(wanted, payload or b""))
+                responses[wanted.key] = msgspec.json.encode(
+                    secret_transfer.encrypt_chunk(wanted, payload or b"")
+                )
     return responses, warnings
 
 

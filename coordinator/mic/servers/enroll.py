@@ -73,7 +73,7 @@ def verified_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePub
 
 
 def public_pem(key: ec.EllipticCurvePublicKey) -> bytes:
-    """Return the public key as PEM, the form that `authority.issue` takes."""
+    """Return the public key as PEM, the form that `authority.issue_server_certificate` takes."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.PEM, form)
 
@@ -150,7 +150,9 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
 def _build_response(ctx: context.RequestContext, name: names.ServerName, public: bytes) -> base.Enrolled:
     content, deps = ctx.state.content, ctx.deps
     member = membership.by_name(content)[name]
-    certificate = authority.issue(deps.authority, member.server_id, public, ctx.clock.wall())
+    certificate = authority.issue_server_certificate(
+        deps.authority, member.server_id, public, ctx.clock.wall()
+    )
     return base.Enrolled(
         server_id=member.server_id,
         certificate_pem=certificate.decode(),

@@ -250,7 +250,7 @@ def _build_join_grant(ctx: context.RequestContext, server_id: names.ServerId, pu
             f"server {server_id}, which joined with this token, has been expelled",
             hint="create a new join token with `tiercast token create`",
         )
-    certificate = authority.issue(deps.authority, server_id, public, ctx.clock.wall())
+    certificate = authority.issue_server_certificate(deps.authority, server_id, public, ctx.clock.wall())
     grant = join_messages.Grant(
         server_id,
         admission.content.name,

@@ -23,7 +23,7 @@ async def renew(
     """Renew a server's certificate. Raises `UnauthenticatedError` unless a current server signed the request, or
     the error of a failed commit.
     """
-    wanted = certificate_renewal.read(ctx.deps.cluster, body)
+    wanted = certificate_renewal.verify_request(ctx.deps.cluster, body)
     async with ctx.write_lock:
         admission = _authenticate(ctx, wanted)
         copies.reject_cloned_server(ctx, caller, wanted.server_id)
@@ -81,7 +81,7 @@ def _issue_certificate(
 ) -> certificate_renewal.RenewalResponse:
     content, keys = ctx.state.content, ctx.deps.authority
     server: names.ServerId = wanted.server_id
-    certificate = authority.issue(keys, server, wanted.public_pem, ctx.clock.wall())
+    certificate = authority.issue_server_certificate(keys, server, wanted.public_pem, ctx.clock.wall())
     return certificate_renewal.RenewalResponse(
         certificate, keys.ca_pem, content.trust.raw, content.admissions[server].raw
     )

@@ -275,7 +275,7 @@ def _has_newest_keys(ctx: context.RequestContext, admission: objects.Admission) 
         ack.holds.trust >= content.trust.content.serial
         and ack.holds.admission >= admission.serial
         and (not needs_target or ack.holds.target >= content.numbers.target)
-        and ack.issuer == signing.root_id(ctx.deps.authority.ca_pem)
+        and ack.issuer == signing.ca_short_id(ctx.deps.authority.ca_pem)
     )
 
 

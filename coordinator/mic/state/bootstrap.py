@@ -82,7 +82,7 @@ def create_signed_seed(
     return Seed(
         signed_revision.sign_target(signer, target, signed).raw,
         signed.raw,
-        authority.first_trust(),
+        authority.initial_trust_bundle(),
         signer.sign(objects.Kind.ADMISSION, objects.encode(admission)),
         body,
         accounts.initial_admin_token(token, wall, document.general.master_domain),

@@ -218,7 +218,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     old signing keys can be retired.
     """
     issuer: str = ""
-    """The CA that issued the server's certificate (`signing.root_id`)."""
+    """The CA that issued the server's certificate (`signing.ca_short_id`)."""
     program: str = ""
     """The sender's Tiercast version. It is empty if the sender uses protocol 1."""
     speaks: int = 1

@@ -141,7 +141,7 @@ class RelayEtcd:
         wall, content = self._context.clock.wall(), self._content()
         client = client_certificates.identify_owner(pem, self._local_state.identity.cluster, wall)
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
-        if isinstance(client, peers.ProgramIdentity):
+        if isinstance(client, peers.TokenCertIdentity):
             certificate = client.token
         elif streams.authorize(content, client, b"").site == self._context.site:
             certificate = ""
@@ -150,7 +150,7 @@ class RelayEtcd:
                 "the client is a server of another site, so it may not use this relay's etcd port"
             )
         newest = keys.copy.verified
-        login = (tokens.identifier(token) or "") if token else None
+        login = (tokens.public_id(token) or "") if token else None
         return grants.readable_prefixes(
             self._params(),
             None if newest is None else newest.head.grants,

@@ -39,7 +39,7 @@ def export(
     """Write an encrypted backup of the server's keys to `output`. Raises `NotFoundError` if this server has no
     authority keys, `InUseError` if the file exists, and `OSError` if the file cannot be written.
     """
-    passphrases.check(passphrase)
+    passphrases.check_length(passphrase)
     if output.exists():
         raise errors.InUseError(
             f"{output} already exists", hint="choose a different file name; a backup is never overwritten"

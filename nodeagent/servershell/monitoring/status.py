@@ -13,7 +13,7 @@ class CertificateInfo(msgspec.Struct, frozen=True):
     """A description of the certificate that the server currently uses."""
 
     issuer: str = ""
-    """The id of the CA that issued the certificate (`signing.root_id`)."""
+    """The id of the CA that issued the certificate (`signing.ca_short_id`)."""
     public_key: str = ""
     """The certificate's public key in PEM format."""
     until: float = 0.0

@@ -35,7 +35,7 @@ def holding(served: service.Mic, server: names.ServerId, epoch: int) -> messages
     )
     return messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.root_id(served.ctx.deps.authority.ca_pem),
+        holds=holds, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
 
 

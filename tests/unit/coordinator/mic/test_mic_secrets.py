@@ -63,7 +63,7 @@ async def test_a_relay_cannot_substitute_a_value():
     async with secret_world.running(b"one") as system:
         identity, download = system.identities["n1"], secret_transfer.Download(*system.active)
         wanted, _signer = secret_transfer.verify_request(mic_world.CLUSTER, download.request(identity))
-        forged = secret_transfer.respond(wanted, secret_values.new_payload(b"forged"))
+        forged = secret_transfer.encrypt_chunk(wanted, secret_values.new_payload(b"forged"))
         with pytest.raises(errors.DamagedError):
             download.handle_response(identity, msgspec.json.encode(forged))
 

@@ -165,7 +165,7 @@ def says(served: service.Mic, tree: mic_world.Tree, server: names.ServerId, epoc
     )
     state = messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.root_id(served.ctx.deps.authority.ca_pem),
+        holds=holds, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
     tree.say(server, state)
 
@@ -200,7 +200,7 @@ async def test_old_keys_are_trusted_until_every_server_has_confirmed_the_new_one
         assert body.roots == (at.deps.authority.ca_pem,)
         assert body.retired == (first.signer().key_id,)
         assert not await rotate_keys.retire(at)
-        ring = signing.Keyring.from_trusted_bundle(first.first_trust(), mic_world.CLUSTER)
+        ring = signing.Keyring.from_trusted_bundle(first.initial_trust_bundle(), mic_world.CLUSTER)
         assert ring.verify_update(at.state.content.trust.raw).body == body
 
 

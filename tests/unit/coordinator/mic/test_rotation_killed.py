@@ -59,7 +59,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
         content.trust.content.serial,
         content.admissions[mic_world.FIRST].content.serial,
     )
-    issuer = signing.root_id(served.ctx.deps.authority.ca_pem)
+    issuer = signing.ca_short_id(served.ctx.deps.authority.ca_pem)
     tree.say(
         mic_world.FIRST,
         messages.AckState(

@@ -21,7 +21,7 @@ CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("s1")
     ],
 )
 def test_the_error_shows_what_differs(version: names.Version, message: str) -> None:
-    raw = authority.create_authority(CLUSTER, 1_800_000_000.0).first_trust()
+    raw = authority.create_authority(CLUSTER, 1_800_000_000.0).initial_trust_bundle()
     trust = mirror.SignedTrust(raw, signing.Keyring.from_trusted_bundle(raw, CLUSTER).body)
     target = objects.Target(
         2, 9, objects.RevisionPointer(5, names.Digest("d")), None, names.RolloutId("r"), 1

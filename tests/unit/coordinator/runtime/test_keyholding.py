@@ -83,7 +83,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
         second = await world.enroll(served, "c2", pem)
         root = disk.DirectoryDisk(layout.root)
         authority.create_identity(world.authority, mic_world.FIRST, world.clock.wall()).save(root)
-        root.write(authority.TRUST_FILE, world.authority.first_trust())
+        root.write(authority.TRUST_FILE, world.authority.initial_trust_bundle())
         here = server_state.load(layout, world.clock)
         members = tuple(
             membership.MemberId(f"t{number}", server, f"127.0.0.{number}").member
@@ -95,7 +95,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
 
         def shown(private: bytes) -> bytes:
             public = certificates.public_pem(private)
-            made = authority.issue(world.authority, second, public, world.clock.wall())
+            made = authority.issue_server_certificate(world.authority, second, public, world.clock.wall())
             return ssl.PEM_cert_to_DER_cert(made.decode().partition("-----END CERTIFICATE-----")[0] + END)
 
         monkeypatch.setattr(world.store, "status", functools.partial(_members, members))
@@ -123,7 +123,7 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     first = world.authority
     root = disk.DirectoryDisk(layout.root)
     authority.create_identity(first, mic_world.FIRST, world.clock.wall() - 400 * 86_400).save(root)
-    root.write(authority.TRUST_FILE, first.first_trust())
+    root.write(authority.TRUST_FILE, first.initial_trust_bundle())
     here = server_state.load(layout, world.clock)
     received: list[runtime_credentials.Credentials] = []
     before = here.own.server_context

@@ -36,7 +36,7 @@ class Stand:
         return authority.create_identity(of, mic_world.FIRST, self.clock.wall())
 
     def certificate(self) -> ws_certificate.CertificateManager:
-        raw = self.first.first_trust()
+        raw = self.first.initial_trust_bundle()
         body = signing.Keyring.from_trusted_bundle(raw, mic_world.CLUSTER).body
         content = mirror.Content(mirror.SignedTrust(raw, body))
         here = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)

@@ -15,7 +15,7 @@ from coordinator.trust import authority, signing
 from tests.support import mic_world
 
 AUTHORITY = authority.create_authority(names.ClusterId("acme"), 1_700_000_000.0)
-KEYRING = signing.Keyring.from_trusted_bundle(AUTHORITY.first_trust(), names.ClusterId("acme"))
+KEYRING = signing.Keyring.from_trusted_bundle(AUTHORITY.initial_trust_bundle(), names.ClusterId("acme"))
 
 
 def sign(index: int, term: int = 3, count: int = 1, by: authority.Authority = AUTHORITY) -> bytes:

@@ -55,7 +55,7 @@ def test_a_web_certificate_names_addresses_and_is_nobody_on_a_hop(ours: authorit
 
 def test_only_p256_keys_are_certified(ours: authority.Authority) -> None:
     with pytest.raises(errors.IdentityError):
-        authority.issue(ours, SERVER, b"no key", NOW)
+        authority.issue_server_certificate(ours, SERVER, b"no key", NOW)
 
 
 def test_an_identity_is_saved_and_loaded_whole_or_not_at_all(ours: authority.Authority) -> None:
@@ -77,14 +77,14 @@ def test_the_authority_is_saved_and_loaded_and_signs_the_first_trust(ours: autho
     ours.save(disk)
     again = authority.Authority.load(disk)
     assert again == ours
-    keyring = signing.Keyring.from_trusted_bundle(again.first_trust(), CLUSTER)
+    keyring = signing.Keyring.from_trusted_bundle(again.initial_trust_bundle(), CLUSTER)
     assert keyring.body.roots == (ours.ca_pem,)
 
 
 def test_a_bundle_carries_a_server_to_its_machine(ours: authority.Authority) -> None:
     identity = authority.create_identity(ours, SERVER, NOW)
     data = authority.encode_bundle(identity, b"trust\xff", b"admission", [("127.0.1.1", 7401)])
-    assert authority.decode_bundle(data) == authority.Bundle(
+    assert authority.decode_bundle(data) == authority.EnrollmentBundle(
         identity, b"trust\xff", b"admission", (("127.0.1.1", 7401),)
     )
 

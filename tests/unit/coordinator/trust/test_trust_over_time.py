@@ -140,7 +140,7 @@ def test_a_ca_of_the_first_version_is_given_out_so_that_any_stack_follows_its_ro
     assert not accepted(old.ca_pem, new)
     assert [accepted(old.public_ca_pem, shown) for shown in (old, new, later)] == [True, True, True]
     assert accepted(new.ca_pem, later)
-    assert certificates.authority_id(old.public_ca_pem) == certificates.authority_id(old.ca_pem)
+    assert certificates.ca_key_identifier(old.public_ca_pem) == certificates.ca_key_identifier(old.ca_pem)
 
 
 def test_an_identity_is_replaced_as_one_file_and_a_rotated_authority_keeps_no_old_key(
@@ -177,7 +177,7 @@ def test_whatever_was_retired_meanwhile_the_newest_trust_is_reached_from_any_bef
     rotations: int, data: st.DataObject
 ) -> None:
     held, retired = authority.create_authority(CLUSTER, NOW), 0
-    keys, raws = [held.signer().unendorsed_key()], [held.first_trust()]
+    keys, raws = [held.signer().unendorsed_key()], [held.initial_trust_bundle()]
     for seq in range(2, rotations + 2):
         after = held.with_new_signer()
         keys.append(held.signer().endorse(after.signer().public))
@@ -193,7 +193,7 @@ def test_a_retired_key_signs_nothing_and_vouches_for_nobody() -> None:
     first = authority.create_authority(CLUSTER, NOW)
     second = first.with_new_signer()
     keys = [first.signer().unendorsed_key(), first.signer().endorse(second.signer().public)]
-    ring = signing.Keyring.from_trusted_bundle(first.first_trust(), CLUSTER).verify_update(
+    ring = signing.Keyring.from_trusted_bundle(first.initial_trust_bundle(), CLUSTER).verify_update(
         trust(second, 2, keys, retired=1)
     )
     with pytest.raises(errors.SignatureError, match="unknown key"):
@@ -213,7 +213,9 @@ def test_a_retired_key_signs_nothing_and_vouches_for_nobody() -> None:
 
 def test_a_request_for_a_certificate_says_who_signed_and_for_which_key() -> None:
     old, new = certificates.new_key(), certificates.new_key()
-    found = certificate_renewal.read(CLUSTER, certificate_renewal.request(CLUSTER, C, old, new, uses=False))
+    found = certificate_renewal.verify_request(
+        CLUSTER, certificate_renewal.request(CLUSTER, C, old, new, uses=False)
+    )
     digests = [certificates.key_digest(certificates.private_key(pem).public_key()) for pem in (old, new)]
     assert (found.server_id, found.signer, found.digest, found.uses) == (C, *digests, False)
 
@@ -233,9 +235,9 @@ def test_an_altered_request_or_one_for_another_cluster_proves_nothing() -> None:
         msgspec.structs.replace(made, public=certificates.public_pem(mine)),
     ):
         with pytest.raises(errors.UnauthenticatedError):
-            certificate_renewal.read(CLUSTER, msgspec.msgpack.encode(changed))
+            certificate_renewal.verify_request(CLUSTER, msgspec.msgpack.encode(changed))
     with pytest.raises(errors.UnauthenticatedError):
-        certificate_renewal.read(names.ClusterId("c2"), msgspec.msgpack.encode(made))
+        certificate_renewal.verify_request(names.ClusterId("c2"), msgspec.msgpack.encode(made))
 
 
 @pytest.mark.parametrize(
@@ -254,7 +256,9 @@ def test_a_rejected_renewal_request_names_its_fault(changes: dict[str, object], 
         certificate_renewal.request(CLUSTER, C, key, key, uses=False), type=certificate_renewal.Request
     )
     with pytest.raises(errors.UnauthenticatedError, match=message):
-        certificate_renewal.read(CLUSTER, msgspec.msgpack.encode(msgspec.structs.replace(request, **changes)))
+        certificate_renewal.verify_request(
+            CLUSTER, msgspec.msgpack.encode(msgspec.structs.replace(request, **changes))
+        )
 
 
 @given(st.binary(max_size=300))

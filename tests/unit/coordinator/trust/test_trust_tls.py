@@ -42,7 +42,7 @@ def test_both_ends_know_each_other_over_tls_1_3(ours: authority.Authority) -> No
     assert client.version() == "TLSv1.3"
     key = certificates.key_digest(x509.load_pem_x509_certificate(parent.cert_pem).public_key())
     assert tls.peer_identity(client, CLUSTER, NOW) == peers.PeerIdentity(
-        names.ServerId("p"), CLUSTER, False, key, certificates.authority_id(ours.ca_pem)
+        names.ServerId("p"), CLUSTER, False, key, certificates.ca_key_identifier(ours.ca_pem)
     )
     assert tls.peer_identity(server, CLUSTER, NOW).server_id == "c"
 
@@ -54,7 +54,7 @@ def test_a_ca_of_the_same_name_is_another_one(ours: authority.Authority) -> None
     assert certificates.is_signed_by(web, later.ca_pem)
     assert not certificates.is_signed_by(web, ours.ca_pem)
     assert not certificates.is_signed_by(web, foreign.ca_pem)
-    assert len({certificates.authority_id(one.ca_pem) for one in (ours, later, foreign)}) == 3
+    assert len({certificates.ca_key_identifier(one.ca_pem) for one in (ours, later, foreign)}) == 3
 
 
 def test_an_expired_identity_is_let_in_and_shows(ours: authority.Authority) -> None:

@@ -19,7 +19,7 @@ def test_a_token_matches_its_own_digest_and_no_other() -> None:
     one, other = tokens.new_token(source), tokens.new_token(source)
     assert tokens.matches(one.text, tokens.digest(one.text))
     assert not tokens.matches(other.text, tokens.digest(one.text))
-    assert tokens.identifier(one.text) == one.id
+    assert tokens.public_id(one.text) == one.id
 
 
 def test_the_secret_shows_neither_in_the_digest_nor_in_the_representation() -> None:
@@ -41,5 +41,5 @@ def test_text_that_is_no_token_has_no_identifier() -> None:
         "x" * 10_000,
         "tca_\u0660" * 3,
     ):
-        assert tokens.identifier(wrong) is None
+        assert tokens.public_id(wrong) is None
         assert not tokens.matches(wrong, tokens.digest(text))

@@ -71,10 +71,10 @@ class Mic:
         admission = objects.Admission(
             1, 5, server, key, objects.AdmissionState.PARKED, names.ServerName("n1"), names.SiteName(""), ()
         )
-        pem = authority.issue(self.held, server, certificates.public_pem(key_pem), WALL)
+        pem = authority.issue_server_certificate(self.held, server, certificates.public_pem(key_pem), WALL)
         raw = self.held.signer().sign(objects.Kind.ADMISSION, objects.encode(admission))
         grant = join_messages.Grant(
-            server, admission.name, "parked", pem, self.held.ca_pem, self.held.first_trust(), raw,
+            server, admission.name, "parked", pem, self.held.ca_pem, self.held.initial_trust_bundle(), raw,
             ((PLACE.address, PLACE.port),),
         )  # fmt: skip
         return PLACE, CLUSTER, grant
@@ -126,7 +126,7 @@ def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     held = authority.create_authority(CLUSTER, WALL)
     held.save(root)
     authority.create_identity(held, names.ServerId("id-c1"), WALL).save(root)
-    root.write(authority.TRUST_FILE, held.first_trust())
+    root.write(authority.TRUST_FILE, held.initial_trust_bundle())
     copy = tmp_path / "c1.keys"
     key_backup.export(layout, copy, PASSPHRASE, mic_world.Clock())
     killing.at(0)

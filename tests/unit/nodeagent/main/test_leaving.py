@@ -49,7 +49,7 @@ class Machine:
         held = cluster_authority()
         own = disk.DirectoryDisk(root)
         authority.create_identity(held, names.ServerId("id-n1"), WALL).save(own)
-        own.write(authority.TRUST_FILE, held.first_trust())
+        own.write(authority.TRUST_FILE, held.initial_trust_bundle())
         for name in ("ledger/head", "nodes/a/process.json", "logs/a.log", "state/db/x", "run/x"):
             own.write(name, b"x")
 

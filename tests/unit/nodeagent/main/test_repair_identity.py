@@ -31,9 +31,9 @@ def joined_server(tmp_path: pathlib.Path) -> settings.ServerDirectoryLayout:
         names.SiteName("north"),
         parents,
     )
-    bundle = authority.Bundle(
+    bundle = authority.EnrollmentBundle(
         authority.create_identity(keys, SERVER, WALL),
-        keys.first_trust(),
+        keys.initial_trust_bundle(),
         keys.signer().sign(objects.Kind.ADMISSION, objects.encode(admission)),
         (("10.1.0.11", 7401),),
     )

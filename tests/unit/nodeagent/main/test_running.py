@@ -32,7 +32,7 @@ def layout(tmp_path: pathlib.Path) -> settings.ServerDirectoryLayout:
     held = authority.create_authority(names.ClusterId("aa"), WALL)
     root = disk.DirectoryDisk(tmp_path)
     authority.create_identity(held, names.ServerId("bb"), WALL).save(root)
-    root.write(authority.TRUST_FILE, held.first_trust())
+    root.write(authority.TRUST_FILE, held.initial_trust_bundle())
     return settings.ServerDirectoryLayout(tmp_path)
 
 

@@ -72,7 +72,9 @@ class Stand:
     def issued(
         self, wanted: certificate_renewal.VerifiedRequest, keys: authority.Authority
     ) -> certificate_renewal.RenewalResponse:
-        certificate = authority.issue(keys, wanted.server_id, wanted.public_pem, self.clock.wall())
+        certificate = authority.issue_server_certificate(
+            keys, wanted.server_id, wanted.public_pem, self.clock.wall()
+        )
         if wanted.digest != self.admission.key_digest:
             former = self.admission.key_digest
             self.admission = msgspec.structs.replace(
@@ -85,7 +87,7 @@ class Stand:
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         assert verb == requests.RENEW
-        wanted = certificate_renewal.read(cluster.CLUSTER, join_messages.decode_relayed(data).body)
+        wanted = certificate_renewal.verify_request(cluster.CLUSTER, join_messages.decode_relayed(data).body)
         self.requests.append(wanted)
         return self.answer(wanted)
 
@@ -211,7 +213,7 @@ async def test_an_answer_that_somebody_made_up_changes_nothing(stand: Stand, lie
             case "another key":
                 good = stand.issued(msgspec.structs.replace(wanted, public_pem=other), stand.keys)
             case "altered trust":
-                good = msgspec.structs.replace(good, trust=foreign.first_trust())
+                good = msgspec.structs.replace(good, trust=foreign.initial_trust_bundle())
             case _:
                 return "", b"junk"
         return "", msgspec.json.encode(good)
@@ -233,7 +235,9 @@ async def test_a_certificate_of_another_ca_is_requested_as_soon_as_trust_names_i
     stand.made.content = msgspec.structs.replace(stand.made.content, trust=stand.made.trust)
     async with stand.running() as own:
         await mic_world.until(lambda: own.identity.ca_pem == stand.keys.ca_pem)
-    assert signing.root_id(authority.Identity.load(stand.disk).ca_pem) == signing.root_id(stand.keys.ca_pem)
+    assert signing.ca_short_id(authority.Identity.load(stand.disk).ca_pem) == signing.ca_short_id(
+        stand.keys.ca_pem
+    )
     assert len(stand.requests) == 1
 
 
