@@ -1499,16 +1499,22 @@ BY_MODULE: dict[str, str] = {
     ),
     "coordinator.trust.tokens": "identifier=public_id",
     "nodeagent.basedrole.events": (
-        "Awaiting=AwaitingChanged DesiredRole.identity=state_name DesiredRole.place=restart_key "
-        "GivenUp=CrashLoop Recalled=LastGoodLoaded Remember=SaveLastGood Reported=HealthReported "
-        "Tell=NotifyConfigured WantedRole=DesiredRole"
+        "Acked=AckReady Awaiting=MissingDownloadsChanged DesiredRole.identity=state_name "
+        "DesiredRole.place=restart_triggering_fields GivenUp=CrashLoop Recalled=LastGoodLoaded "
+        "Remember=SaveLastGood Reported=HealthReported Tell=NotifyConfigured WantedRole=DesiredRole"
     ),
     "nodeagent.basedrole.fallback": "updated=with_references",
-    "nodeagent.basedrole.follower": "Follower.follow=set_active Follower.intake=verifier wanted_roles=desired_roles",
-    "nodeagent.basedrole.host": "Host.draining=draining_roles Host.take=configure LOOK_EVERY_S=HEALTH_POLL_S",
+    "nodeagent.basedrole.follower": (
+        "Follower.follow=set_active_instances Follower.intake=verifier MayRestart=RestartQuery "
+        "wanted_roles=desired_roles"
+    ),
+    "nodeagent.basedrole.host": (
+        "Host.dependents=start_order_dependencies Host.draining=draining_roles Host.take=configure "
+        "LOOK_EVERY_S=HEALTH_POLL_S"
+    ),
     "nodeagent.basedrole.role_runner": "Lane=RoleRunner Life=RoleInstance RoleRunner.look=poll_health Surroundings=SharedServices",
     "nodeagent.basedrole.role_state": (
-        "RoleMachine.gone=is_gone RoleMachine.supplied=set_awaiting RoleMachine.want=set_desired "
+        "RoleMachine.gone=is_gone RoleMachine.supplied=set_missing_downloads RoleMachine.want=set_desired "
         "RoleMachine.wanted=desired Slot=RoleMachine Verdict=Rejection"
     ),
     "nodeagent.basedrole.start_gate": (
@@ -1516,12 +1522,15 @@ BY_MODULE: dict[str, str] = {
         "look_s=poll_interval_s"
     ),
     "nodeagent.main.check_machine": "Asked=CheckOptions Row=CheckResult look=run_checks",
-    "nodeagent.main.clean": "describe=format_size kept=data_directories running=running_roles",
-    "nodeagent.main.control_client": "LOOK_S=POLL_INTERVAL_S wait_for_end=wait_for_exit",
-    "nodeagent.main.disk_space": "cause=exhaustion_cause full=is_full missing=no_space_error wanted=translate_full_disk",
+    "nodeagent.main.clean": (
+        "clean=delete_removed_role_data describe=format_size kept=data_directories running=running_roles "
+        "table=format_leftover_table"
+    ),
+    "nodeagent.main.control_client": "LOOK_S=POLL_INTERVAL_S ask=request_with_code wait_for_end=wait_for_exit",
+    "nodeagent.main.disk_space": "cause=exhaustion_cause full=is_disk_full_error missing=no_space_error wanted=translate_full_disk",
     "nodeagent.main.install_service": (
         "Machine=Systemd Systemd.says=query Wanted=InstallOptions program=command_path "
-        "shuts_down=is_shutting_down"
+        "served_directories=server_directories_by_unit shuts_down=is_shutting_down"
     ),
     "nodeagent.main.join_client": (
         "JoinConnection.ask=send_request JoinConnection.place=endpoint "
@@ -1529,24 +1538,38 @@ BY_MODULE: dict[str, str] = {
         "place=parse_address"
     ),
     "nodeagent.main.join_server": "Joined=JoinResult Means=Dependencies Wanted=JoinOptions",
-    "nodeagent.main.leave_system": "LOOK_S=POLL_INTERVAL_S begun=saved_response kept=remaining_paths rehearsed=dry_run",
+    "nodeagent.main.leave_system": (
+        "LOOK_S=POLL_INTERVAL_S begun=saved_response check_not_begun=check_no_unfinished_leave "
+        "kept=remaining_paths rehearsed=dry_run remove=remove_path"
+    ),
+    "nodeagent.main.preload": "LoadedCode=LoadedCodeSnapshot load=import_shared_code",
     "nodeagent.main.purge": "LOOK_S=POLL_INTERVAL_S carry_out=execute",
     "nodeagent.main.refresh_nodes": "LOOK_S=POLL_INTERVAL_S",
     "nodeagent.main.repair_identity": "mend=repair",
-    "nodeagent.main.run_server": "look_at=save_parent_addresses place=load_agent_env",
+    "nodeagent.main.reserve": "fill=refill_if_space",
+    "nodeagent.main.run_server": (
+        "adopt_identity=create_from_identity_file look_at=save_parent_addresses place=load_agent_env "
+        "use_proxy=save_proxy_setting"
+    ),
     "nodeagent.main.service_manager": (
         "Manager.alive=notify_alive Manager.pause_s=watchdog_interval_s Manager.present=is_present "
         "Manager.ready=notify_ready Manager.stopping=notify_stopping"
     ),
     "nodeagent.main.stop_server": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.main.systemd_unit": "programs_text=render_programs_unit server_of=server_directory text=render",
+    "nodeagent.main.systemd_unit": (
+        "is_programs_text=is_companion_unit_text programs_text=render_programs_unit "
+        "server_of=server_directory text=render"
+    ),
     "nodeagent.roles.command_warnings": "found=for_program of_command=for_command of_environment=for_environment",
     "nodeagent.roles.greeter_params": "hot=can_reload newer=unsupported_params",
-    "nodeagent.roles.jobs.following": "until_demoted=wait_until_demoted",
+    "nodeagent.roles.jobs.following": "obstacle=reason_not_to_run until_demoted=wait_until_demoted",
     "nodeagent.roles.jobs.params": "doubts=find_warnings hot=can_reload",
     "nodeagent.roles.jobs.planner": "Planner.note=update_run",
     "nodeagent.roles.jobs.schedule": "doubts=find_warnings",
-    "nodeagent.roles.placeholders": "mistyped=suggest_for_typo named=names_of_kind near=suggest unknown=find_unknown",
+    "nodeagent.roles.placeholders": (
+        "fill=substitute fill_named=substitute_named mistyped=suggest_for_typo named=names_of_kind "
+        "near=suggest unknown=find_unknown"
+    ),
     "nodeagent.roles.ports": "elsewhere=other_listening_address refusal=listen_error",
     "nodeagent.roles.probe_params": "Ready.repeats=is_repeatable",
     "nodeagent.roles.process_params": (
@@ -1555,30 +1578,42 @@ BY_MODULE: dict[str, str] = {
     ),
     "nodeagent.roles.programs.activity": (
         "Activity=ModeController Hands=ProgramControl LOOK_S=POLL_INTERVAL_S "
-        "ModeController.end=stop_following ModeController.ended=on_stopped "
-        "ModeController.exited=on_exited ModeController.first=enter_initial_mode "
-        "ModeController.hangs=on_hung ModeController.inspect=inspect_data "
-        "ModeController.present=current_mode ModeController.spawned=on_spawned "
-        "ModeController.start_failed=on_start_failed ModeController.synced=is_synced "
-        "REST_LOOKS=SETTLED_POLL_FACTOR STANDBY_SETBACK_S=STANDBY_REGRESSION_S"
+        "ModeController.check_data=check_data_before_start ModeController.end=stop_following_grants "
+        "ModeController.ended=on_stopped ModeController.exited=on_exited "
+        "ModeController.first=enter_initial_mode ModeController.hangs=on_hung "
+        "ModeController.inspect=detect_data_regression ModeController.present=current_mode "
+        "ModeController.spawned=on_spawned ModeController.start_failed=on_start_failed "
+        "ModeController.synced=is_synced REST_LOOKS=SETTLED_POLL_FACTOR "
+        "STANDBY_SETBACK_S=STANDBY_REGRESSION_S report_blocked=report_start_failure"
     ),
-    "nodeagent.roles.programs.captured": "Outcome.good=is_success",
-    "nodeagent.roles.programs.data_watch": "DataWatch.accept=reset_baseline DataWatch.setback_s=regression_s Note=NewestFile",
+    "nodeagent.roles.programs.captured": "Outcome.good=is_success outcome=build_outcome read=read_output_tail",
+    "nodeagent.roles.programs.data_watch": (
+        "DataRegressionDetector.accept=reset_baseline DataRegressionDetector.setback_s=regression_s "
+        "DataWatch=DataRegressionDetector Note=NewestFile"
+    ),
     "nodeagent.roles.programs.executables": "Planned=PlannedFile",
     "nodeagent.roles.programs.file_check": "judge=validate_files rehearse=dry_run",
     "nodeagent.roles.programs.finished": "forget=clear_done keep=mark_done",
-    "nodeagent.roles.programs.interpreters": "begin=read_head",
+    "nodeagent.roles.programs.interpreters": "begin=read_head check=check_script_runnable",
     "nodeagent.roles.programs.mode_tracker": (
         "Duty=ModeTracker ModeTracker.crash=record_crash ModeTracker.recovered=record_recovery "
-        "ModeTracker.take=set_grant ModeTracker.wanted=desired_mode Part=InstanceMode "
-        "Replication.checked=record_check"
+        "ModeTracker.stop_at_s=latest_stop_start_s ModeTracker.take=set_grant "
+        "ModeTracker.wanted=desired_mode Part=InstanceMode Replication=SyncCheckTracker "
+        "SyncCheckTracker.checked=record_check"
     ),
-    "nodeagent.roles.programs.program": "Program.hand_over=chown Program.texts=file_specs",
+    "nodeagent.roles.programs.probe_starter": "Probes=ProbeRunner",
+    "nodeagent.roles.programs.program": (
+        "Program.hand_over=chown Program.owns_state=can_write_state_directory "
+        "Program.share_files=make_files_reachable Program.texts=file_specs"
+    ),
     "nodeagent.roles.programs.program_files": "Files.changed=changed_names Files.fill=fill_scratch Files.trial=scratch_directory Text=FileSpec",
-    "nodeagent.roles.programs.run_record": "SAID_LINES=OUTPUT_LINES unasked=classify_unrequested",
+    "nodeagent.roles.programs.resource_limits": "data_bytes=data_rlimit_bytes",
+    "nodeagent.roles.programs.run_record": "Record=RunRecorder SAID_LINES=OUTPUT_LINES unasked=classify_unrequested",
     "nodeagent.roles.programs.secret_files": (
         "SecretFiles.changed=changed_names SecretFiles.fill=fill_scratch SecretFiles.trial=scratch_directory"
     ),
+    "nodeagent.roles.programs.startup": "write_refusal=write_failure_error",
+    "nodeagent.roles.secret_params": "encodings=placeholder_values",
     "nodeagent.servershell.acks": "Verdict=AckContent refused=rejection_ack remark=server_warning",
     "nodeagent.servershell.certificate_renewal": "IDLE_LOOKS=IDLE_POLL_FACTOR LOOK_S=POLL_INTERVAL_S Renewer.ask_now=renew_now Renewing=Renewer",
     "nodeagent.servershell.checks.prepare_check": "Trouble=RoleProblem look=check_body troubles=find_problems unbindable=bind_problem",
@@ -1590,68 +1625,85 @@ BY_MODULE: dict[str, str] = {
         "Shell.takes=accept_objects"
     ),
     "nodeagent.servershell.downloads.imported_bundle": "Imported=ImportedBundle ImportedBundle.courier=bundle_forwarder",
-    "nodeagent.servershell.downloads.releases": "Releases.fetch_too=set_needed_versions Releases.of_prepared=check_prepared",
-    "nodeagent.servershell.downloads.secret_needs": "Needs.failed=record_failure",
+    "nodeagent.servershell.downloads.releases": (
+        "ArtifactDownloader.fetch_too=set_needed_versions ArtifactDownloader.of_prepared=check_prepared "
+        "Releases=ArtifactDownloader"
+    ),
+    "nodeagent.servershell.downloads.secret_needs": "Needs=SecretFetchPlanner SecretFetchPlanner.failed=record_failure",
     "nodeagent.servershell.events": (
-        "Decided=DecisionsReceived Keep=SaveRunning PeersAsked=PeersResponded Rest=SuspendNodes "
-        "Stocked=StockChanged TrialBegan=UnconfirmedStarted"
+        "Begin=AdoptionFinished Decided=FailoverDecisionsReceived Due=JobDue Idle=JobsIdle "
+        "Keep=SaveRunningRevision PeersAsked=PeersResponded RaiseBoot=RaiseBootCounter "
+        "Refresh=RestartOutdatedWorkers Renew=RenewCertificate Rest=SuspendNodes "
+        "Stocked=StoredItemsChanged TrialBegan=UnconfirmedStarted Upgrading=UpgradeProgressChanged "
+        "Wake=WakeDormantWorker"
     ),
     "nodeagent.servershell.idle_jobs": "LOOK_S=POLL_INTERVAL_S",
-    "nodeagent.servershell.local.local_keys": "Keys.granted=granted_prefixes LocalKeys.granted=granted_prefixes",
-    "nodeagent.servershell.local.local_view": "Outlook=LocalView line=encode_line of=build",
+    "nodeagent.servershell.local.local_keys": (
+        "Keys.granted=granted_prefixes LocalKeys=PublishedKeysReplica "
+        "PublishedKeysReplica.granted=granted_prefixes"
+    ),
+    "nodeagent.servershell.local.local_view": "Outlook=LocalView SeenRole=LocalRole line=encode_line of=build",
     "nodeagent.servershell.local.local_writes": "decoded=decode_value",
     "nodeagent.servershell.local.view_socket": "Asked=LocalRequest Look=ViewSource Refused=ErrorResponse Window=LocalViewServer",
     "nodeagent.servershell.monitoring.own_metrics": "Machine=ResourceUsage families=metric_families look=measure",
     "nodeagent.servershell.monitoring.status": "Papers=CertificateInfo of_node=node_status",
+    "nodeagent.servershell.monitoring.timed": "Timed=TimedAgent",
     "nodeagent.servershell.outbox.log": "Log.after=backlog_after",
-    "nodeagent.servershell.outbox.spool": "Spool.use=run_io",
-    "nodeagent.servershell.outbox.uplink": "Uplink.follow=set_route Uplink.waiting=pending_backlog",
-    "nodeagent.servershell.requests.exec_command": "Command.type=send_keystrokes",
+    "nodeagent.servershell.outbox.spool": "Spool.use=run_file_operation",
+    "nodeagent.servershell.outbox.uplink": "Route.is_covered_by=keeps_receipt_valid Uplink.follow=set_route Uplink.waiting=pending_backlog",
+    "nodeagent.servershell.placement": "nodes=desired_workers",
+    "nodeagent.servershell.requests.exec_command": "Command.type=send_keystrokes as_user=exec_user_command_template",
+    "nodeagent.servershell.requests.exec_file": "File=FileReadSession",
     "nodeagent.servershell.requests.exec_requests": (
         "AcceptedTerms=ExecPolicyReader ExecPolicyReader.running=running_role "
         "ExecRequests.ticket=issue_ticket Terms=ExecPolicy"
     ),
     "nodeagent.servershell.requests.exec_role": "Running=RunningRole setting=command_template",
-    "nodeagent.servershell.requests.exec_upload": "Upload.ended=wait_ended",
-    "nodeagent.servershell.requests.programs": "LOOK_S=POLL_INTERVAL_S",
+    "nodeagent.servershell.requests.exec_upload": "Upload.ended=wait_ended expire=delete_abandoned",
+    "nodeagent.servershell.requests.programs": "LOOK_S=POLL_INTERVAL_S Programs=ProgramRequests",
     "nodeagent.servershell.requests.store_orders": "SAID=PROBLEM_FILE StoreOrders.carry_out=execute StoreOrders.keep=supervise",
-    "nodeagent.servershell.restarts.data_guard": "Guard.has_lost_patience=is_reminder_due",
+    "nodeagent.servershell.restarts.data_guard": "Guard.allows=allows_switch Guard.has_lost_patience=is_reminder_due",
     "nodeagent.servershell.restarts.deferral": (
-        "Deferral.answered=on_permit_response Deferral.asks_for_time=poll_clock_due "
-        "Deferral.asks_peers=must_ask_peers Deferral.follow=set_schedule "
-        "Deferral.program_answered=on_program_response Deferral.read=check_conditions "
-        "Deferral.remark=status_note Deferral.renews_permit=renew_expired_permit"
+        "Deferral=PendingRestart PendingRestart.answered=on_permit_response "
+        "PendingRestart.asks_for_time=take_due_clock_reading PendingRestart.asks_peers=must_ask_peers "
+        "PendingRestart.follow=set_schedule PendingRestart.next_question=next_program_to_ask "
+        "PendingRestart.program_answered=on_program_response PendingRestart.read=check_conditions "
+        "PendingRestart.remark=status_note PendingRestart.renews_permit=renew_expired_permit"
     ),
     "nodeagent.servershell.restarts.peer_replicas": "Report.of=state_for ask=query_replicas",
     "nodeagent.servershell.restarts.planning": "Switch.counting=document_for_counting",
     "nodeagent.servershell.restarts.postponement": (
-        "Postponement.answered=record_response Postponement.remark=status_note "
-        "Postponement.start_again=reset_responses"
+        "Postponement.answered=record_response Postponement.next_question=next_role_to_ask "
+        "Postponement.remark=status_note Postponement.start_again=reset_responses"
     ),
     "nodeagent.servershell.restarts.revert_timer": "RevertTimer.expires=poll_expired RevertTimer.follow=update Trial=RevertTimer",
     "nodeagent.servershell.restarts.running": (
         "RevisionTracker.awaited=waiting_revision RevisionTracker.conclude=start_if_allowed "
-        "RevisionTracker.consider=due_revision RevisionTracker.lost=lost_message "
-        "RevisionTracker.part=application_excerpt RevisionTracker.remark=status_note "
-        "RevisionTracker.reverted=revert_message RevisionTracker.to_keep=record_to_save "
+        "RevisionTracker.consider=due_revision RevisionTracker.lost=lost_document_message "
+        "RevisionTracker.note_start=mark_restore_complete RevisionTracker.part=application_excerpt "
+        "RevisionTracker.remark=status_note RevisionTracker.reverted=revert_message "
+        "RevisionTracker.sibling=tracker_for_application RevisionTracker.to_keep=record_to_save "
         "RevisionTracker.trial=revert_timer RevisionTracker.wanted=desired_content "
         "Running=RevisionTracker"
     ),
     "nodeagent.servershell.restarts.scheduler": (
-        "Scheduler.answered=on_response Scheduler.check_line=check_contact "
-        "Scheduler.peers_answered=on_peer_reports Scheduler.stocked=on_stock_changed"
+        "Reconsider=ChooseRevisionAgain RestartScheduler.answered=on_response "
+        "RestartScheduler.check_line=check_contact RestartScheduler.check_time=check_restart_conditions "
+        "RestartScheduler.open_window=override_window RestartScheduler.peers_answered=on_peer_reports "
+        "RestartScheduler.stocked=on_stock_changed Scheduler=RestartScheduler"
     ),
     "nodeagent.servershell.routing": "Router.read=decode_request Router.received=on_frame",
     "nodeagent.servershell.shell": "Place=AgentEnv open_book=open_cache",
     "nodeagent.servershell.standbys.active_roles": (
-        "Home=WorkerSummary carry_out=apply_legacy_decisions follow=record_active homes=summarize_workers "
-        "state=instance_state withdraw=withdraw_grant write=write_grant"
+        "Home=WorkerSummary Storage=DataSettings can_write=can_write_grants "
+        "carry_out=apply_legacy_decisions follow=record_active homes=summarize_workers "
+        "state=instance_state storage=data_settings withdraw=withdraw_grant write=write_grant"
     ),
     "nodeagent.servershell.standbys.votes": (
         "Stored=StoredVotes Votes.from_address=on_contact_reports "
         "Votes.from_coordinator=on_coordinator_reports "
         "Votes.from_older_coordinator=apply_legacy_decisions Votes.from_server=on_server_reports "
-        "Votes.held=held_sets Votes.invited=join_sets"
+        "Votes.held=sets_with_local_holder Votes.invited=join_sets"
     ),
     "nodeagent.servershell.upgrades.compatibility_mode": (
         "CompatibilityMode.follow=update CompatibilityMode.sharing=roles_sharing_folder "
@@ -1659,11 +1711,14 @@ BY_MODULE: dict[str, str] = {
     ),
     "nodeagent.servershell.upgrades.installation": (
         "Installation.installed=installed_version Installation.tidy=clean_up "
-        "SideBySide.installed=installed_version SideBySide.tidy=clean_up"
+        "SideBySide=SideBySideInstallation SideBySideInstallation.installed=installed_version "
+        "SideBySideInstallation.tidy=clean_up is_launched=is_started_by_launcher"
     ),
     "nodeagent.servershell.upgrades.upgrade": (
-        "Progress.wanted=desired_version Reach=Reachability TRIAL_S=PROBATION_S Trial=Probation "
-        "judged=evaluate_probation reported=adjust_ack turn_s=stagger_s unready=describe_unready"
+        "Progress.wanted=desired_version Reach=Reachability TRIAL_S=PROBATION_S Trial=ProbationBaseline "
+        "after_failure=clear_outdated_failure begin=begin_probation judged=evaluate_probation "
+        "needs_refresh=should_restart_own_workers reported=adjust_ack turn_s=stagger_s "
+        "unready=describe_unready"
     ),
     "nodeagent.servershell.workers.dormancy": (
         "Dormancy.disconnected=on_disconnected Dormancy.exited=on_exited Dormancy.follow=set_revision "
@@ -1675,7 +1730,7 @@ BY_MODULE: dict[str, str] = {
         "Node.trouble=exit_problem Node.unlinked=on_disconnected"
     ),
     "nodeagent.servershell.workers.node_folder": "leave_links=create_downgrade_links take_along=migrate_legacy_data",
-    "nodeagent.servershell.workers.node_refresh": "Refresh.held=next_to_stop is_ours=has_only_builtin_roles",
+    "nodeagent.servershell.workers.node_refresh": "Refresh=RollingRestart RollingRestart.held=next_to_stop is_ours=has_only_builtin_roles",
     "nodeagent.servershell.workers.node_set": (
         "Crew=WorkerSet Steered=ReconcileResult WorkerSet.follow=set_revision "
         "WorkerSet.heard=handle_event WorkerSet.look=check_responsive WorkerSet.rest=set_suspended "
@@ -1683,28 +1738,47 @@ BY_MODULE: dict[str, str] = {
     ),
     "nodeagent.servershell.workers.worker_excerpts": "Excerpts.of_site=for_site Excerpts.of_worker=for_worker",
     "nodeagent.supervision.accounts": "hand_over=chown_directory open_path=make_traversable",
-    "nodeagent.supervision.active_state": "Followed=ActiveEntry",
-    "nodeagent.supervision.child_setup": "heed_signals=reset_ignored_signals permits=can_set_bounds",
-    "nodeagent.supervision.control_group": "limit=set_limits place=ensure",
+    "nodeagent.supervision.active_state": (
+        "Followed=ActiveEntry Grant=ModeGrant note_followed=merge_active_instances path_in=cached_path "
+        "write_followed=write_active_instances"
+    ),
+    "nodeagent.supervision.child_setup": "heed_signals=reset_ignored_signals permits=can_set_limits",
+    "nodeagent.supervision.control_group": (
+        "limit=set_limits members=member_pids obstacle=why_controller_unusable place=ensure "
+        "programs_unit=programs_unit_name"
+    ),
+    "nodeagent.supervision.data_files": "is_filled=may_contain_data",
     "nodeagent.supervision.exits": (
         "ASKED=REQUESTED SAID_BYTES=OUTPUT_BYTES begun=with_start ended=with_exit of_status=split_status "
         "place=history_path"
     ),
-    "nodeagent.supervision.instance_data": "Data=InstanceData Marked=MarkerFile",
+    "nodeagent.supervision.instance_data": (
+        "Data=InstanceData InstanceData.has_content=has_state_files Marked=MarkerFile "
+        "read_stop=read_planned_stop write_stop=write_planned_stop"
+    ),
     "nodeagent.supervision.job_folder": "Folder.listening=listen interrupted=mark_interrupted",
     "nodeagent.supervision.log_index": "IndexEntry.begins=is_run_start Piece=IndexEntry beside=index_path",
     "nodeagent.supervision.log_writer": "LOOK_MS=RENAME_CHECK_MS Writer.begin=begin_run Writer.said_bytes=output_bytes older=rotated_path",
-    "nodeagent.supervision.machine": "Machine.wanted=desired Renewed=ParamsChanged Want=SetDesired Wanted=DesiredState",
-    "nodeagent.supervision.machine_errors": "refusal=classify",
-    "nodeagent.supervision.orphans": "ask=signal_all end=kill_all mark=marker_variables recorded=recorded_processes",
-    "nodeagent.supervision.output": (
-        "appended=open_append begin=begin_run catch_up=flush last_words=latest_run_lines "
-        "of_latest_run=latest_run_tail piped=open_pipe"
+    "nodeagent.supervision.machine": (
+        "Frozen=Unresponsive Machine.wanted=desired Renewed=ParamsChanged Want=SetDesired Wanted=DesiredState"
     ),
-    "nodeagent.supervision.ready_marks": "Marks.show=publish",
+    "nodeagent.supervision.machine_errors": "refusal=classify",
+    "nodeagent.supervision.memory_directory": "find=ensure_secrets_directory make=create_unlistable remove=remove_role_secrets",
+    "nodeagent.supervision.orphans": (
+        "ask=signal_all end=kill_all find=find_processes mark=marker_variables record=record_main_process "
+        "recorded=recorded_processes"
+    ),
+    "nodeagent.supervision.output": (
+        "appended=open_append begin=begin_run catch_up=flush is_full=has_reached_size_limit "
+        "last_words=latest_run_lines of_latest_run=latest_run_tail piped=open_pipe"
+    ),
+    "nodeagent.supervision.ready_marks": "Marks=ReadyMarkWriter ReadyMarkWriter.show=publish",
+    "nodeagent.supervision.reaping": "reap=reap_old_zombies",
     "nodeagent.supervision.role_errors": "unexpected=describe_unexpected",
     "nodeagent.supervision.server_time": "KeptClock=PersistentClock",
-    "nodeagent.supervision.shared_data": "borrowed=find_shared hand_over=move_out point=replace_link rescue=move_out_of_removed",
+    "nodeagent.supervision.shared_data": (
+        "borrowed=find_shared hand_over=move_shared_files_out point=replace_link rescue=move_out_of_removed"
+    ),
     "nodeagent.supervision.stop_order": "first=first_to_stop",
     "nodeagent.supervision.supervisor": (
         "Keeper=ProcessSupervisor ProcessSupervisor.until=wait_for_state ProcessSupervisor.want=set_desired"

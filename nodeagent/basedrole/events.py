@@ -38,7 +38,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
         return expansion.identity(self.name, self.type, self.params)
 
     @property
-    def restart_key(self) -> tuple[str, ...]:
+    def restart_triggering_fields(self) -> tuple[str, ...]:
         """The role's type, server, site, address and data. Changing any of them requires a restart of the role."""
         return (self.type, self.server, self.site, self.address, self.state_name)
 
@@ -48,7 +48,7 @@ class DesiredRole(msgspec.Struct, frozen=True):
         return stop_order.start_after(self.type, self.params)
 
     @property
-    def long_stop_s(self) -> float:
+    def drain_timeout_s(self) -> float:
         """How long the role may drain, or 0 if it stops within the usual time."""
         return long_stops.excessive_timeout_s(self.type, self.params)
 
@@ -80,7 +80,7 @@ class Configured(msgspec.Struct, frozen=True):
     """The addresses of the active instances, for earlier parameters that refer to other roles than `roles` do."""
 
 
-class AwaitingChanged(msgspec.Struct, frozen=True):
+class MissingDownloadsChanged(msgspec.Struct, frozen=True):
     """An input that reports the arrival of artifacts or secrets. `roles` lists the roles that still lack an
     artifact or a secret.
     """
@@ -195,7 +195,7 @@ RoleInput = (
     | RoleStopped
     | HealthReported
 )
-Input = Configured | AwaitingChanged | LastGoodLoaded | Retry | Restart | StopAll | Tick | RoleInput
+Input = Configured | MissingDownloadsChanged | LastGoodLoaded | Retry | Restart | StopAll | Tick | RoleInput
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -257,7 +257,7 @@ class StoredRole(DesiredRole, frozen=True, omit_defaults=True):
     latest: DesiredRole | None = None
 
 
-class Acked(msgspec.Struct, frozen=True):
+class AckReady(msgspec.Struct, frozen=True):
     """An output with the worker process's new acknowledgement (status report), which is to be sent to the server
     agent.
     """
@@ -270,4 +270,4 @@ class AllStopped(msgspec.Struct, frozen=True):
 
 
 RoleOutput = Start | Apply | Stop | Cancel | NotifyConfigured | SaveLastGood
-Output = RoleOutput | Acked | AllStopped
+Output = RoleOutput | AckReady | AllStopped

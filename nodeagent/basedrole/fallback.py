@@ -48,7 +48,7 @@ def with_secrets(earlier: events.DesiredRole, wanted: events.DesiredRole) -> eve
     )
 
 
-def keeps_data(wanted: events.DesiredRole) -> bool:
+def is_stateful_program(wanted: events.DesiredRole) -> bool:
     """Return whether a program is declared to keep data."""
     return wanted.params.get("stateful") is True or "standby" in wanted.params
 

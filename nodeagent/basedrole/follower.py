@@ -44,7 +44,7 @@ class Restart(msgspec.Struct, frozen=True):
     id: int
 
 
-class MayRestart(Restart, frozen=True):
+class RestartQuery(Restart, frozen=True):
     """An output that asks the caller whether a role postpones a planned restart. The caller passes the reason to `answer`."""
 
 
@@ -114,7 +114,7 @@ class Follower:
 
     def begin(self, now: float) -> tuple[Output, ...]:
         """Start connecting to the server agent."""
-        return self._translate(
+        return self._translate_outputs(
             self.subscriber.set_parents((hop.Parent(self.identity.server, self.identity.socket, 0),), now),
             now,
         )
@@ -133,7 +133,7 @@ class Follower:
                 self.asks.on_disconnect(link)
             case _:
                 pass
-        return self._translate(self.subscriber.handle(event, now), now)
+        return self._translate_outputs(self.subscriber.handle(event, now), now)
 
     def _take_excerpt(self, frame: messages.Excerpt) -> None:
         if frame.data:
@@ -147,7 +147,7 @@ class Follower:
         if not any(self._reads_document(placed.type) for placed in roles):
             self.verifier.take_excerpt(frame.digest, self._excerpt.data)
 
-    def set_active(self, active: active_references.Active) -> tuple[Output, ...]:
+    def set_active_instances(self, active: active_references.Active) -> tuple[Output, ...]:
         """Record the active instance of each program with standbys. Then reconfigure the roles whose parameters
         refer to those programs.
         """
@@ -168,14 +168,16 @@ class Follower:
             ack.version, ack.digest, ack.level, ack.outcome, epoch, ack.code, ack.detail, ack.roles,
             program=program.VERSION, speaks=messages.PROTOCOL,
         )  # fmt: skip
-        return self._translate(self.subscriber.send_ack(state), now)
+        return self._translate_outputs(self.subscriber.send_ack(state), now)
 
-    def _translate(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
+    def _translate_outputs(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
         for output in inner:
             match output:
                 case hop.Store(ticket):
-                    outputs += self._translate(self.subscriber.handle(hop.StoreResult(ticket), now), now)
+                    outputs += self._translate_outputs(
+                        self.subscriber.handle(hop.StoreResult(ticket), now), now
+                    )
                 case hop.Accepted(version, digest, body):
                     outputs.append(self._configure(version, digest, body))
                 case subscriber.ResendRequired():
@@ -184,9 +186,9 @@ class Follower:
                     outputs.append(output)
                 case _:
                     pass
-        return (*outputs, *self._follow_confirmation())
+        return (*outputs, *self._notify_if_confirmed())
 
-    def _follow_confirmation(self) -> tuple[Output, ...]:
+    def _notify_if_confirmed(self) -> tuple[Output, ...]:
         """Tell the roles when their revision has been confirmed. A confirmation changes only the signed target."""
         view = self._view
         if view is None or not view.is_unconfirmed or view.version != self.verifier.content.version:
@@ -211,7 +213,9 @@ class Follower:
                 )
             case requests.RequestReceived(verb=operations.MAY_RESTART.name):
                 return (
-                    MayRestart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
+                    RestartQuery(
+                        names.RoleName(output.data.decode(errors="replace")), output.link, output.id
+                    ),
                 )
             case requests.RequestReceived():
                 return self.answer(output.link, output.id, "not_allowed")
@@ -233,7 +237,7 @@ class Follower:
             return ()
         self._seq += 1
         new_ack = msgspec.structs.replace(ack, epoch=names.Epoch(self.identity.boot, self._seq))
-        return self._translate(self.subscriber.send_ack(new_ack), now)
+        return self._translate_outputs(self.subscriber.send_ack(new_ack), now)
 
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
         target = self.verifier.content.target

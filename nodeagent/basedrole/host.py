@@ -69,7 +69,7 @@ class Host:
     ) -> None:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
-        wanted = tuple(map(_normalize, roles))
+        wanted = tuple(map(_json_round_trip, roles))
         awaiting = start_gate.blocked_roles(self.releases, self._secrets, wanted)
         self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
         self._awaiting_since = self._clock.monotonic()
@@ -89,7 +89,7 @@ class Host:
         """Return why a role postpones a planned restart (`restart_when`), or an empty string."""
         return await self._lanes[name].postpones_restart() if name in self._lanes else ""
 
-    def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
+    def start_order_dependencies(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
         """Describe the running roles that have a `start_after` list. Other worker processes use this information to
         restart their own roles in the right order.
 
@@ -107,7 +107,7 @@ class Host:
     @property
     def draining_roles(self) -> tuple[str, ...]:
         """The roles that are in a long stop."""
-        return tuple(slot.name for slot in self._machine.slots.values() if slot.draining_s)
+        return tuple(slot.name for slot in self._machine.slots.values() if slot.drain_timeout_s)
 
     async def stop(self, *, is_pause: bool = False) -> None:
         """Stop every role, and return when all roles have stopped. `run` then returns too."""
@@ -121,13 +121,13 @@ class Host:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._poll_health)
                 while not self._stopped.is_set():
-                    self._drain(tasks)
-                    await self._sleep()
+                    self._process_queued_inputs(tasks)
+                    await self._wait_for_input()
                 tasks.cancel_scope.cancel()
         finally:
             self._stopped.set()
 
-    def _drain(self, tasks: anyio.abc.TaskGroup) -> None:
+    def _process_queued_inputs(self, tasks: anyio.abc.TaskGroup) -> None:
         self._wake = anyio.Event()
         while self._inbox or self._dirty:
             while self._dirty:
@@ -150,7 +150,7 @@ class Host:
             await ticks.poll_until(poll, 2 * HEALTH_POLL_S if is_announced else HEALTH_POLL_S)
             is_announced = not is_announced
 
-    async def _sleep(self) -> None:
+    async def _wait_for_input(self) -> None:
         """Sleep until an input arrives or the state machine's deadline is reached."""
         if self._stopped.is_set():
             return
@@ -175,14 +175,14 @@ class Host:
         if awaiting != self._lacking:
             self._lacking = awaiting
             self._awaiting = tuple(item for item in self._awaiting if item.name in awaiting)
-            self._inbox.append(events.AwaitingChanged(awaiting))
+            self._inbox.append(events.MissingDownloadsChanged(awaiting))
         if self._inbox or (deadline is not None and self._clock.monotonic() >= deadline):
             self._inbox.append(events.Tick())
 
     def _handle_input(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
         for output in self._machine.handle(event, self._clock.monotonic()):
             match output:
-                case events.Acked(ack=ack):
+                case events.AckReady(ack=ack):
                     self._on_ack(ack)
                 case events.AllStopped():
                     self._stopped.set()
@@ -228,7 +228,7 @@ class Host:
         self._inbox.appendleft(events.LastGoodLoaded(tuple(recalled), tuple(filter(None, latest))))
 
 
-def _normalize(wanted: events.DesiredRole) -> events.DesiredRole:
+def _json_round_trip(wanted: events.DesiredRole) -> events.DesiredRole:
     """Return a copy of the role after a round trip through JSON, so that its parameters compare equal to the same
     parameters read from disk.
     """

@@ -29,7 +29,7 @@ class Machine:
 
     def __init__(self) -> None:
         self.slots: dict[names.RoleName, role_state.RoleMachine] = {}
-        self._outages: dict[names.RoleName, outage.Outage] = {}
+        self._outages: dict[names.RoleName, outage.OutageTracker] = {}
         self._view: role.View | None = None
         self._recalled: dict[names.RoleName, events.DesiredRole] = {}
         self._latest: dict[names.RoleName, events.DesiredRole] = {}
@@ -61,11 +61,11 @@ class Machine:
                 self._latest = {one.name: one for one in latest}
                 self._recalled = {good.name: good for good in roles}
                 return ()
-            case events.AwaitingChanged(roles=waiting):
+            case events.MissingDownloadsChanged(roles=waiting):
                 return [
                     output
                     for item in self.slots.values()
-                    for output in item.set_awaiting(waiting.get(item.name, ""), now)
+                    for output in item.set_missing_downloads(waiting.get(item.name, ""), now)
                 ]
             case events.Retry():
                 return [output for item in self.slots.values() for output in item.retry(now)]
@@ -121,15 +121,17 @@ class Machine:
                 outputs.append(events.NotifyConfigured(name, event.view))
         return outputs
 
-    def _report(self, now: float) -> tuple[events.Acked, ...]:
+    def _report(self, now: float) -> tuple[events.AckReady, ...]:
         if self._view is None:
             return ()
         wanted = [slot for slot in self.slots.values() if slot.desired is not None]
-        self._outages = {slot.name: self._outages.get(slot.name) or outage.Outage() for slot in wanted}
-        removed = [slot.ack() for slot in self.slots.values() if slot.desired is None and slot.draining_s]
+        self._outages = {slot.name: self._outages.get(slot.name) or outage.OutageTracker() for slot in wanted}
+        removed = [
+            slot.ack() for slot in self.slots.values() if slot.desired is None and slot.drain_timeout_s
+        ]
         return self._report_roles([*(self._ack(slot, now) for slot in wanted), *removed])
 
-    def _report_draining(self) -> tuple[events.Acked, ...]:
+    def _report_draining(self) -> tuple[events.AckReady, ...]:
         """Report a long stop of a worker process that is ending, and the end of that stop. The server agent waits only
         for a process that reports one.
         """
@@ -138,13 +140,13 @@ class Machine:
         has_update = any(ack.code == long_stops.DRAINING for ack in (*roles, *reported))
         return self._report_roles(roles) if has_update else ()
 
-    def _report_roles(self, roles: Iterable[messages.RoleAck]) -> tuple[events.Acked, ...]:
+    def _report_roles(self, roles: Iterable[messages.RoleAck]) -> tuple[events.AckReady, ...]:
         assert self._view is not None
         ack = acks.roll_up(self._view.version, self._view.digest, roles)
         if ack == self._reported:
             return ()
         self._reported = ack
-        return (events.Acked(ack),)
+        return (events.AckReady(ack),)
 
     def _ack(self, slot: role_state.RoleMachine, now: float) -> messages.RoleAck:
         ack, current = slot.ack(), self._outages[slot.name]

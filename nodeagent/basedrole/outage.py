@@ -11,7 +11,7 @@ NOTICE_S = 5.0  # most starts are faster, and reporting each of them would enlar
 SLACK_S = 30.0  # a start is slow if it takes this much longer than twice the role's longest start
 
 
-class Outage:
+class OutageTracker:
     """The outages of one role, for as long as its worker process runs."""
 
     def __init__(self) -> None:

@@ -145,7 +145,7 @@ class RoleRunner:
             case events.Stop(why=reason):
                 self._around.answer(await self._stop(reason))
             case events.NotifyConfigured(view=view):
-                await self._send_view(view)
+                await self._notify_configured(view)
             case events.SaveLastGood(good=good, latest=latest):
                 await self._save_last_good(events.StoredRole(**msgspec.structs.asdict(good), latest=latest))
 
@@ -159,9 +159,9 @@ class RoleRunner:
 
     def _operation_timeout_s(self, wanted: events.DesiredRole) -> float:
         """Return how many seconds starting or reconfiguring the role may take before the operation times out."""
-        return max(START_TIMEOUT_S, self._patience_s(wanted))
+        return max(START_TIMEOUT_S, self._healthy_timeout_s(wanted))
 
-    def _patience_s(self, wanted: events.DesiredRole) -> float:
+    def _healthy_timeout_s(self, wanted: events.DesiredRole) -> float:
         """Return how many seconds the role may take to become healthy. If the parameters are invalid, return the
         default, and leave it to the start or change to report the error.
         """
@@ -219,11 +219,11 @@ class RoleRunner:
     async def _start(self, wanted: events.DesiredRole) -> events.RoleInput:
         params = self._params(wanted)
         instance = self._around.catalogue[wanted.type].load()()
-        life = RoleInstance(instance, wanted.long_stop_s)
+        life = RoleInstance(instance, wanted.drain_timeout_s)
         hooks = Hooks(
             view=self._around.view,
             changed=lambda: self._around.changed(self.name),
-            background=lambda function: self._background(life, function),
+            background=lambda function: self._start_background_task(life, function),
             stopping=lambda: life.stopping,
         )
         context = self._around.contexts(wanted, hooks)
@@ -238,7 +238,7 @@ class RoleRunner:
                 await self._end_instance(life)
             raise
         self._life = life
-        return events.RoleStarted(self.name, self._patience_s(wanted))
+        return events.RoleStarted(self.name, self._healthy_timeout_s(wanted))
 
     async def _apply(self, old: events.DesiredRole, new: events.DesiredRole) -> events.RoleInput:
         if self._life is None:
@@ -246,8 +246,8 @@ class RoleRunner:
         params = self._params(new)
         match await self._life.instance.apply(self._params(old), params):
             case role.AppliedHot():
-                self._life.long_stop_s = max(self._life.long_stop_s, new.long_stop_s)
-                return events.RoleAppliedHot(self.name, self._patience_s(new))
+                self._life.long_stop_s = max(self._life.long_stop_s, new.drain_timeout_s)
+                return events.RoleAppliedHot(self.name, self._healthy_timeout_s(new))
             case role.RestartNeeded():
                 return events.RoleRestartNeeded(self.name)
             case role.Refused(code=code, detail=detail):
@@ -276,7 +276,7 @@ class RoleRunner:
         if life.scopes:
             await life.idle.wait()
 
-    async def _send_view(self, view: role.View) -> None:
+    async def _notify_configured(self, view: role.View) -> None:
         if self._life is None:
             return
         try:
@@ -298,7 +298,7 @@ class RoleRunner:
                 "cannot store the last good parameters", role=self.name, reason=redaction.reason(problem)
             )
 
-    def _background(self, life: RoleInstance, function: Callable[[], Awaitable[None]]) -> None:
+    def _start_background_task(self, life: RoleInstance, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()
         life.scopes.add(scope)
         self._around.tasks.start_soon(self._run_background, life, scope, function)

@@ -152,12 +152,12 @@ class RoleMachine:
         return self.phase is Phase.DOWN and self.desired is None
 
     @property
-    def draining_s(self) -> float:
+    def drain_timeout_s(self) -> float:
         """The stop timeout of a role that is in a long stop, and otherwise 0."""
         if self.phase is Phase.DOWN or (self.phase is not Phase.STOPPING and self.desired is not None):
             return 0.0
         in_use = (self._earlier, self.running or self._trying)
-        return max((one.long_stop_s for one in in_use if one is not None), default=0.0)
+        return max((one.drain_timeout_s for one in in_use if one is not None), default=0.0)
 
     def note_confirmation(
         self, wanted: events.DesiredRole | None, *, is_unconfirmed: bool
@@ -170,7 +170,7 @@ class RoleMachine:
                 self._unconfirmed += (wanted,)
         elif wanted in self._unconfirmed:
             self._unconfirmed = tuple(one for one in self._unconfirmed if one != wanted)
-            return self._remember_healthy()
+            return self._save_params_if_healthy()
         return ()
 
     def set_desired(
@@ -184,7 +184,7 @@ class RoleMachine:
         """Set the parameters with which the role should run. None means that the role must stop.
 
         `awaits` is set if the server still lacks artifacts or secrets for the new parameters. The role then keeps
-        running with its previous parameters until `set_awaiting` reports that nothing is missing.
+        running with its previous parameters until `set_missing_downloads` reports that nothing is missing.
         """
         self._awaits = awaits
         obsolete = self._trying is not None and wanted not in (self.desired, self._trying)
@@ -200,10 +200,10 @@ class RoleMachine:
 
     def stop(self, now: float, *, is_pause: bool) -> tuple[events.RoleOutput, ...]:
         """Stop the role; see `events.StopAll`."""
-        saved = self._keep_good() if is_pause and self.phase is Phase.UP else ()
+        saved = self._save_fallback_before_change() if is_pause and self.phase is Phase.UP else ()
         return (*saved, *self.set_desired(None, None, now))
 
-    def set_awaiting(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
+    def set_missing_downloads(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
         """Record whether the role is still waiting for artifacts or secrets. `awaits` is a code for what is
         missing, and is empty once everything has arrived. The role then switches to its new parameters.
         """
@@ -255,17 +255,17 @@ class RoleMachine:
                 return ()
             case Action.RUNS:
                 self._mark_running(event)
-            case Action.RESTART if self._trying in (self.desired, self._stand_in()):
+            case Action.RESTART if self._trying in (self.desired, self._substitute_params()):
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
                 self.phase, self._trying = Phase.DOWN if self.running is None else Phase.UP, None
             case Action.KEEP:
-                self._keep_running(event, now)
+                self._keep_current_params(event, now)
             case Action.NOT_STARTED:
-                self._reject_trying(event)
+                self._reject_attempted_params(event)
                 self.phase = Phase.DOWN
             case Action.BROKEN:
-                self._reject_trying(event)
+                self._reject_attempted_params(event)
                 return self._stop("crash")
             case Action.GONE:
                 self.phase, self.running, self._earlier, self._report = Phase.DOWN, None, None, GONE
@@ -281,7 +281,7 @@ class RoleMachine:
             verdict = self._verdict
             detail = f"{verdict.detail}; {self._describe_running()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
-        if draining_s := self.draining_s:
+        if draining_s := self.drain_timeout_s:
             detail = f"waiting up to {durations.format_duration(draining_s)} for the program to stop (stop.timeout)"
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING, detail)
         if self._awaits and self.running != self.desired:
@@ -311,7 +311,7 @@ class RoleMachine:
         health = str(self._report.health) if as_wanted else ""
         in_use = [one for one in (self._earlier, self.running) if one is not None]
         artifacts = tuple(dict.fromkeys(str(artifact) for one in in_use for artifact in one.artifacts))
-        pins = () if as_wanted else self._running_pins()
+        pins = () if as_wanted else self._running_secret_versions()
         is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
         serves, detail = is_healthy and not as_wanted, detail[: limits.DETAIL_CHARACTERS]
         program = self._healthy_program()
@@ -332,7 +332,7 @@ class RoleMachine:
         port = references.port(running.type, running.params)
         return messages.HealthyProgram(port, report.code == role.STANDBY, report.code == role.DONE)
 
-    def _running_pins(self) -> tuple[str, ...]:
+    def _running_secret_versions(self) -> tuple[str, ...]:
         """Return the version and digest of each secret that the running role uses. Secrets that the wanted
         parameters no longer use come first.
         """
@@ -361,13 +361,13 @@ class RoleMachine:
         """
         outputs: tuple[events.RoleOutput, ...] = ()
         if self.phase is Phase.UP:
-            outputs = self._from_up()
+            outputs = self._reconcile_running_role()
         elif self.phase is Phase.DOWN:
-            outputs = self._from_down(now)
+            outputs = self._reconcile_stopped_role(now)
         self._set_timers(now)
         return outputs
 
-    def _from_up(self) -> tuple[events.RoleOutput, ...]:
+    def _reconcile_running_role(self) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None
         if self.desired is None:
             return self._stop("stop")
@@ -375,16 +375,16 @@ class RoleMachine:
             return self._stop("request")
         if self.desired == self.running:
             return ()
-        outputs = () if self.desired in self._rejected else self._keep_good()
-        target = self._stand_in() or self.desired
+        outputs = () if self.desired in self._rejected else self._save_fallback_before_change()
+        target = self._substitute_params() or self.desired
         if target == self.running or target in self._rejected:
             return outputs
-        if target.restart_key != self.running.restart_key:
+        if target.restart_triggering_fields != self.running.restart_triggering_fields:
             return (*outputs, *self._stop("change"))
         self.phase, self._trying = Phase.APPLYING, target
         return (*outputs, events.Apply(self.name, self.running, target))
 
-    def _stand_in(self) -> events.DesiredRole | None:
+    def _substitute_params(self) -> events.DesiredRole | None:
         """Return what the running role uses for as long as the wanted parameters are rejected or lack a download."""
         if self.running is None or not (self._awaits or self.desired in self._rejected):
             return None
@@ -405,24 +405,24 @@ class RoleMachine:
             else fallback.with_references(earlier, self.desired, self.addresses)
         )
 
-    def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
+    def _reconcile_stopped_role(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.desired is None:
             return ()
         first_fallback = self._latest if self._awaits else self._with_new_secrets(self.good)
         for candidate in (self.desired, first_fallback, self.good):
             if (
                 candidate is not None
-                and candidate.restart_key == self.desired.restart_key
+                and candidate.restart_triggering_fields == self.desired.restart_triggering_fields
                 and candidate not in self._rejected
                 and not (self._awaits and candidate == self.desired)
             ):
                 self.phase, self._trying, self._retry_at = Phase.STARTING, candidate, None
                 return (events.Start(self.name, candidate),)
         if self._retry_at is None and self._rejected:
-            self._try_later(now)
+            self._schedule_retry(now)
         return ()
 
-    def _try_later(self, now: float) -> None:
+    def _schedule_retry(self, now: float) -> None:
         self._retry_at = now + backoff.delay_s(
             self._attempts, limits.RESTART_BACKOFF_MIN_S, limits.RESTART_BACKOFF_MAX_S
         )
@@ -441,16 +441,16 @@ class RoleMachine:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False
         return (events.Stop(self.name, reason),)
 
-    def _keep_running(self, event: events.RoleInput, now: float) -> None:
+    def _keep_current_params(self, event: events.RoleInput, now: float) -> None:
         """Handle the rejection of new parameters by leaving the role running with its current parameters. If a
         problem of this machine caused the rejection, schedule a retry.
         """
-        self._reject_trying(event)
+        self._reject_attempted_params(event)
         self.phase = Phase.UP
         if isinstance(event, events.RoleRefused) and event.passes:
-            self._try_later(now)
+            self._schedule_retry(now)
 
-    def _reject_trying(self, event: events.RoleInput) -> None:
+    def _reject_attempted_params(self, event: events.RoleInput) -> None:
         assert isinstance(event, events.RoleRefused | events.RoleFailed)
         refused = isinstance(event, events.RoleRefused)
         outcome = messages.Outcome.REFUSED if refused else messages.Outcome.FAILED
@@ -476,7 +476,7 @@ class RoleMachine:
             and self._has_fallback()
         ):
             return self._fall_back(report.code, report.detail, now)
-        remembered = self._remember_healthy()
+        remembered = self._save_params_if_healthy()
         self._set_timers(now)
         return remembered
 
@@ -492,11 +492,13 @@ class RoleMachine:
         database has a new password, the replicas that have not restarted cannot stand in for such a role.
         """
         is_client = (
-            self.desired is not None and self.desired.references and not fallback.keeps_data(self.desired)
+            self.desired is not None
+            and self.desired.references
+            and not fallback.is_stateful_program(self.desired)
         )
         return bool(is_client and self._has_fallback() and self._with_new_secrets(self.good))
 
-    def _remember_healthy(self) -> tuple[events.RoleOutput, ...]:
+    def _save_params_if_healthy(self) -> tuple[events.RoleOutput, ...]:
         """If the role is healthy, store the parameters with which it can start during a later download."""
         is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
         if not is_healthy or self.running in self._unconfirmed:
@@ -516,10 +518,10 @@ class RoleMachine:
             good is not None
             and running is not None
             and good != running
-            and good.restart_key == running.restart_key
+            and good.restart_triggering_fields == running.restart_triggering_fields
         )
 
-    def _keep_good(self) -> tuple[events.RoleOutput, ...]:
+    def _save_fallback_before_change(self) -> tuple[events.RoleOutput, ...]:
         """Before a change, save the running parameters if the role is healthy, so that the role can fall back to
         them. If the role is neither healthy nor failed, its parameters become the fallback only if there is none
         yet.

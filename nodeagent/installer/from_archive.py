@@ -25,7 +25,7 @@ LIBRARY, PIECE = "libzstd.so.1", "piece"
 _READ_BYTES = 128 * 1024
 
 
-class _Buffer(ctypes.Structure):
+class _ZstdBuffer(ctypes.Structure):
     """`ZSTD_inBuffer` and `ZSTD_outBuffer`."""
 
     _fields_ = (("data", ctypes.c_char_p), ("size", ctypes.c_size_t), ("position", ctypes.c_size_t))
@@ -37,12 +37,12 @@ class _ZstdReader:
     def __init__(self, file: IO[bytes], library: ctypes.CDLL) -> None:
         library.ZSTD_createDStream.restype = ctypes.c_void_p
         library.ZSTD_decompressStream.restype = ctypes.c_ssize_t  # an error is a negated code
-        self._file, self._library, self._input = file, library, _Buffer()
+        self._file, self._library, self._input = file, library, _ZstdBuffer()
         self._stream = ctypes.c_void_p(library.ZSTD_createDStream())
 
     def read(self, size: int) -> bytes:
         memory = ctypes.create_string_buffer(size)
-        output = _Buffer(ctypes.cast(memory, ctypes.c_char_p), size, 0)
+        output = _ZstdBuffer(ctypes.cast(memory, ctypes.c_char_p), size, 0)
         while True:
             buffers = ctypes.byref(output), ctypes.byref(self._input)
             if self._library.ZSTD_decompressStream(self._stream, *buffers) < 0:
@@ -53,7 +53,7 @@ class _ZstdReader:
                 data = self._file.read(_READ_BYTES)
                 if not data:
                     return b""
-                self._input = _Buffer(data, len(data), 0)
+                self._input = _ZstdBuffer(data, len(data), 0)
 
 
 def _open_decompressed(
@@ -75,7 +75,7 @@ def _open_decompressed(
     return zstd.ZstdFile(file), zstd.ZstdError
 
 
-def _contents(
+def _open_archive_files(
     path: pathlib.Path,
     inner: zipfile.ZipFile,
     prefix: pathlib.Path,
@@ -90,7 +90,7 @@ def _contents(
         yield from _members(stream, (damage, EOFError, tarfile.TarError))
 
 
-class _Member:
+class _DamageTolerantMember:
     """A file of the archive that appears to end where the archive is damaged, so that its digest does not match."""
 
     def __init__(self, file: IO[bytes] | None, damage: tuple[type[Exception], ...]) -> None:
@@ -108,7 +108,7 @@ def _members(stream: IO[bytes], damage: tuple[type[Exception], ...]) -> Iterator
         with tarfile.open(fileobj=stream, mode="r|") as tar:
             tar.next()  # the index
             for member in iter(tar.next, None):
-                yield _Member(tar.extractfile(member), damage)
+                yield _DamageTolerantMember(tar.extractfile(member), damage)
     except damage:
         pass
     raise zipfile.BadZipFile
@@ -123,7 +123,7 @@ def main() -> None:
             inner = zipfile.ZipFile(io.BytesIO(b"".join(pieces)))
             index = inner.read(install.INDEX)
             options = install.parse(json.loads(index), sys.argv[1:])
-            install.install(index, _contents(path, inner, options.prefix, install), options)
+            install.install(index, _open_archive_files(path, inner, options.prefix, install), options)
         except (zipfile.BadZipFile, zlib.error) as error:
             raise install.InstallError(f"{path} is damaged; copy it again") from error
 

@@ -57,7 +57,7 @@ def _open_tunnel(
         pass
 
 
-def _blocks(address: Address, request: str, url: str) -> Iterator[bytes]:
+def _download_blocks(address: Address, request: str, url: str) -> Iterator[bytes]:
     """Yield the blocks that one connection delivers, and an empty block while the server fetches the release."""
     try:
         proxy = urllib.parse.urlsplit(url if "://" in url else f"//{url}")
@@ -89,7 +89,7 @@ def fetch(token: str, addresses: list[Address], output: IO[bytes], size: int) ->
     routes = [(address, proxy) for address in addresses for proxy in proxies]
     while output.tell() < size:
         address, proxy = routes[attempts % len(routes)]
-        blocks = _blocks(address, f"{request} {output.tell()}\n", proxy)
+        blocks = _download_blocks(address, f"{request} {output.tell()}\n", proxy)
         while output.tell() < size:
             try:
                 block = next(blocks)
@@ -119,7 +119,9 @@ def _fetch_verified(token: str, addresses: list[Address], head: io.BytesIO, size
     return data
 
 
-def _files(token: str, addresses: list[Address], index: bytes, path: pathlib.Path) -> Iterator[IO[bytes]]:
+def _download_and_yield_files(
+    token: str, addresses: list[Address], index: bytes, path: pathlib.Path
+) -> Iterator[IO[bytes]]:
     """Complete the download in `path`, and yield it once for each file, positioned at that file."""
     sizes = [size for _, size, _ in json.loads(index)["files"]]
     with path.open("a+b") as file:
@@ -147,7 +149,9 @@ def main(token: str, addresses: list[Address], pinned: dict[str, Any]) -> None:
         options = install.parse(release, arguments)
         again = [token, addresses, globals().get("r", b"").decode(), environment]  # `r` is this script
         install.repeat_with_sudo(options, ["-Ic", _AGAIN, *arguments], json.dumps(again).encode())
-        files = _files(token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}")
+        files = _download_and_yield_files(
+            token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}"
+        )
         install.install_once(index, files, options)
         if pinned["joins"]:
             install.join(options, [f"--at={_format_address(address)}" for address in addresses], token)

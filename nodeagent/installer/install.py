@@ -117,7 +117,7 @@ def _major_minor(version: str) -> list[int]:
     return [int(part) for part in version.split(".")[:2]]
 
 
-def _python() -> pathlib.Path:
+def _stable_python_path() -> pathlib.Path:
     """Return the interpreter, by the name that an upgrade of the operating system keeps."""
     real = pathlib.Path(sys.executable).resolve()
     return real.with_name("python3") if real.with_name("python3").resolve() == real else real
@@ -126,7 +126,7 @@ def _python() -> pathlib.Path:
 # --- role types -------------------------------------------------------------------------------------------------------
 
 
-def _role_types(python: pathlib.Path) -> dict[str, list[str]]:
+def _probe_user_role_types(python: pathlib.Path) -> dict[str, list[str]]:
     """Return the package of each of the user's role types in an environment, and why the type does not load, if so."""
     command = [str(python), "-PBc", _ROLE_TYPES]
     try:
@@ -149,8 +149,10 @@ def check_role_types(folder: pathlib.Path, earlier: Iterable[pathlib.Path]) -> N
     needed = {}
     for python in earlier:
         with contextlib.suppress(InstallError):  # an environment that no longer works runs no role
-            needed.update({name: row[0] for name, row in _role_types(python).items() if not row[1]})
-    found = _role_types(folder / "bin" / "python")
+            needed.update(
+                {name: row[0] for name, row in _probe_user_role_types(python).items() if not row[1]}
+            )
+    found = _probe_user_role_types(folder / "bin" / "python")
     causes = {name: found.get(name, ["", "the package is not installed"])[1] for name in sorted(needed)}
     lost = [f"{name} of the package {needed[name]} ({cause})" for name, cause in causes.items() if cause]
     if lost:
@@ -178,12 +180,12 @@ def _server_python(options: argparse.Namespace) -> list[pathlib.Path]:
     """Return the Python of the server's agent or unit, which may be that of an installation with pip."""
     if not options.dir.is_dir() or options.dir.stat().st_uid != os.geteuid():
         return []  # `start` does not convert such a server, and another user's code must not run here
-    agent, unit = _agent_in(options.dir), re.sub(r"(\.service)?$", ".service", options.unit, count=1)
+    agent, unit = _running_agent_pid(options.dir), re.sub(r"(\.service)?$", ".service", options.unit, count=1)
     if agent:
         process = pathlib.Path(f"/proc/{agent}")
         name = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[0]
         return [(process / "cwd").resolve() / (name if "/" in name else shutil.which(name) or name)]
-    text = (UNITS / unit).read_text(encoding="utf-8") if _is_own_unit(unit) else ""
+    text = (UNITS / unit).read_text(encoding="utf-8") if _is_tiercast_written_unit(unit) else ""
     commands = re.findall(r'^ExecStart="?(.*?)"? server run', text, re.MULTILINE)
     is_this_server = f"# Server: {options.dir}\n" in text
     return [pathlib.Path(command).with_name("python") for command in commands if is_this_server]
@@ -208,7 +210,7 @@ def place(
                 f"another build of version {release['version']} is already installed in {folder}\n"
                 "hint: give the new build its own number, as in `make dist VERSION=0.4.1+2`"
             )
-        if _is_whole(folder, release):
+        if _is_complete_version(folder, release):
             check_role_types(folder, earlier)
             return folder
     scratch = prefix / "versions" / ".new"
@@ -220,23 +222,25 @@ def place(
     try:
         remaining = iter(contents)
         for name, size, digest in release["files"]:
-            _write(scratch / "release" / name, next(remaining), (size, digest), reusable.get(digest))
+            _write_verified_file(
+                scratch / "release" / name, next(remaining), (size, digest), reusable.get(digest)
+            )
         (scratch / "release" / INDEX).write_bytes(index)
         (scratch / "release" / INDEX).chmod(0o444)
         _make_environment(scratch, folder, release)
         check_role_types(scratch, earlier)
-        _compile(scratch, folder, release)
-        _write_settings(scratch, folder, release)
-        _sync(prefix)
+        _compile_bytecode(scratch, folder, release)
+        _write_venv_settings(scratch, folder, release)
+        _sync_file_system(prefix)
         shutil.rmtree(folder, ignore_errors=True)  # a damaged copy
         scratch.rename(folder)
-        _sync(prefix)
+        _sync_file_system(prefix)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
     return folder
 
 
-def _sync(folder: pathlib.Path) -> None:
+def _sync_file_system(folder: pathlib.Path) -> None:
     """Write the folder's file system to disk. `os.sync` would also wait for network file systems."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
@@ -253,7 +257,7 @@ def _is_intact(path: pathlib.Path, digest: str) -> bool:
         return False
 
 
-def _is_whole(folder: pathlib.Path, release: dict[str, Any]) -> bool:
+def _is_complete_version(folder: pathlib.Path, release: dict[str, Any]) -> bool:
     """Return whether a version has all its files, and an interpreter."""
     copied = f"python/{platform.machine()}/bin/"
     return (folder / "bin" / "python").exists() and all(
@@ -271,7 +275,9 @@ def _installed_files(prefix: pathlib.Path) -> dict[str, pathlib.Path]:
     return files
 
 
-def _write(path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin: pathlib.Path | None) -> None:
+def _write_verified_file(
+    path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin: pathlib.Path | None
+) -> None:
     """Write and verify one file. If another version has an intact `twin`, both versions share that file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     remaining, digest = wanted[0], hashlib.sha256()
@@ -292,10 +298,14 @@ def _write(path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin:
 
 def _interpreter(folder: pathlib.Path, release: dict[str, Any]) -> pathlib.Path:
     """Return the interpreter of the version in `folder`, outside its virtual environment."""
-    return folder / "python" / "bin" / f"python{release['python']}" if release.get("python") else _python()
+    return (
+        folder / "python" / "bin" / f"python{release['python']}"
+        if release.get("python")
+        else _stable_python_path()
+    )
 
 
-def _write_settings(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
+def _write_venv_settings(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
     """Write the settings with which the environment in `scratch` works when it is in `folder`."""
     settings = f"home = {_interpreter(folder, release).parent}\ninclude-system-site-packages = false\n"
     (scratch / "pyvenv.cfg").write_text(settings, encoding="utf-8")
@@ -314,7 +324,7 @@ def _make_environment(scratch: pathlib.Path, folder: pathlib.Path, release: dict
     (scratch / "bin" / "python").symlink_to(python)
     (scratch / "bin" / "tiercast").write_text(f"#!{folder}/bin/python -P\n{_COMMAND}", encoding="utf-8")
     (scratch / "bin" / "tiercast").chmod(0o755)
-    _write_settings(scratch, scratch, release)
+    _write_venv_settings(scratch, scratch, release)
     for name in names:
         version = name.split("-")[1]
         packages = scratch / "lib" / f"python{version}" / "site-packages"
@@ -324,7 +334,7 @@ def _make_environment(scratch: pathlib.Path, folder: pathlib.Path, release: dict
         (packages / "tiercast.pth").write_text("".join(f"{path}\n" for path in paths), encoding="ascii")
 
 
-def _compile(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
+def _compile_bytecode(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
     architecture, python = platform.machine(), _interpreter(scratch, release)
     own = f"{architecture}-{release['python']}" if release.get("python") else this_platform()
     for part in (f"python/{architecture}", f"lib/{own}", f"lib/{architecture}", "lib/any"):
@@ -358,16 +368,16 @@ def _update(folder: pathlib.Path, path: pathlib.Path, data: bytes, mode: int) ->
             parent.mkdir()
             parent.chmod(0o755)  # the agent's umask is private, and programs run as other users
     if not path.exists() or path.read_bytes() != data:
-        _launcher(folder)["replace"](path, data, mode)
+        _load_launcher_globals(folder)["replace"](path, data, mode)
 
 
-def _launcher(folder: pathlib.Path) -> dict[str, Any]:
+def _load_launcher_globals(folder: pathlib.Path) -> dict[str, Any]:
     return runpy.run_path(str(folder / "release" / "launcher.py"))
 
 
-def _activate(folder: pathlib.Path) -> None:
+def _activate_version(folder: pathlib.Path) -> None:
     """Make a version the installed one. A running server agent switches to it, with the launcher's protection."""
-    launcher, prefix = _launcher(folder), folder.parent.parent
+    launcher, prefix = _load_launcher_globals(folder), folder.parent.parent
     lock = launcher["lock"](prefix)
     if lock is not None:
         (prefix / launcher["STATE"]).unlink(missing_ok=True)
@@ -387,7 +397,7 @@ def _link(prefix: pathlib.Path) -> None:
     if str(prefix) == PREFIX and not os.path.lexists(link):
         with contextlib.suppress(OSError):
             link.symlink_to(command)
-            _sync(link.parent)
+            _sync_file_system(link.parent)
     if pathlib.Path(shutil.which("tiercast") or LINK).resolve() != command.resolve():
         say(f"next       put {command.parent} first in your PATH")
 
@@ -405,16 +415,16 @@ def start(options: argparse.Namespace) -> None:
         )
     command, directory = options.prefix / "bin" / "tiercast", ("--dir", options.dir)
     has_systemd = SYSTEMD.is_dir() and os.geteuid() == 0 and not options.local_address
-    agent = _agent_in(options.dir)
+    agent = _running_agent_pid(options.dir)
     if agent and b"TIERCAST_LAUNCHER=" in pathlib.Path(f"/proc/{agent}/environ").read_bytes():
         say("running    the server was already started")
         return
     if options.dir.stat().st_uid != os.geteuid():
         say(f"next       to use `tiercast upgrade`, install as the owner of {options.dir}, with --prefix")
         return
-    words = ["server", "run", *directory, *_local_address(options)]
-    unit = _unit_of(agent) if agent and has_systemd else ""
-    if agent == 1 or (unit and not _is_own_unit(unit)):
+    words = ["server", "run", *directory, *_local_address_arguments(options)]
+    unit = _systemd_unit_of(agent) if agent and has_systemd else ""
+    if agent == 1 or (unit and not _is_tiercast_written_unit(unit)):
         say(
             f"next       make {unit or 'the container'} run {command} instead of the earlier command, and restart it"
         )
@@ -440,7 +450,7 @@ def _start_in_background(words: list[Any], options: argparse.Namespace) -> None:
             words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", start_new_session=True
         )
     _wait(
-        lambda: agent.poll() is not None or bool(_agent_in(options.dir)),
+        lambda: agent.poll() is not None or bool(_running_agent_pid(options.dir)),
         f"the server did not start; see {log}",
     )
     if agent.poll() is not None:
@@ -449,7 +459,7 @@ def _start_in_background(words: list[Any], options: argparse.Namespace) -> None:
     say(f"next       no systemd service was installed, so run this at boot: {shlex.join(map(str, words))}")
 
 
-def _local_address(options: argparse.Namespace) -> list[str]:
+def _local_address_arguments(options: argparse.Namespace) -> list[str]:
     return ["--local-address", options.local_address] if options.local_address else []
 
 
@@ -460,7 +470,7 @@ def _is_running(pid: int) -> bool:
         return False
 
 
-def _unit_of(pid: int) -> str:
+def _systemd_unit_of(pid: int) -> str:
     """Return the systemd service whose main process this is, or an empty string."""
     groups = pathlib.Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8")
     for unit in sorted(set(re.findall(r"[^/\n]+\.service", groups))):
@@ -470,13 +480,13 @@ def _unit_of(pid: int) -> str:
     return ""
 
 
-def _is_own_unit(unit: str) -> bool:
+def _is_tiercast_written_unit(unit: str) -> bool:
     return (UNITS / unit).is_file() and (UNITS / unit).read_bytes().startswith(
         b"# Written by `tiercast server install`"
     )
 
 
-def _agent_in(directory: pathlib.Path) -> int:
+def _running_agent_pid(directory: pathlib.Path) -> int:
     """Return the pid of the server agent that runs in a directory, or 0."""
     with socket.socket(socket.AF_UNIX) as agent:
         if agent.connect_ex(str(directory / "run" / "shell.sock")):
@@ -554,9 +564,9 @@ def install(index: bytes, contents: Iterable[IO[bytes]], options: argparse.Names
         folder = place(index, contents, options.prefix, [] if options.stage else _server_python(options))
         if options.stage:
             return
-        _activate(folder)
+        _activate_version(folder)
     _link(options.prefix)
-    if _agent_in(options.dir):
+    if _running_agent_pid(options.dir):
         start(options)
 
 
@@ -564,7 +574,7 @@ def install_once(index: bytes, contents: Iterable[IO[bytes]], options: argparse.
     """Install the release for a new server, unless an earlier run or the user has installed one."""
     with changing(options.prefix):
         if not (options.prefix / "installed").exists():
-            _activate(place(index, contents, options.prefix, _server_python(options)))
+            _activate_version(place(index, contents, options.prefix, _server_python(options)))
         else:
             check_role_types(_current_python(options.prefix)[0].parent.parent, _server_python(options))
     _link(options.prefix)
@@ -572,7 +582,7 @@ def install_once(index: bytes, contents: Iterable[IO[bytes]], options: argparse.
 
 def join(options: argparse.Namespace, places: list[str], token: str) -> None:
     command = [options.prefix / "bin" / "tiercast", "server", "join", "-", "--quiet", "--dir", options.dir]
-    _exit_on_failure(_run(*command, *places, *_local_address(options), data=token.encode()))
+    _exit_on_failure(_run(*command, *places, *_local_address_arguments(options), data=token.encode()))
 
 
 def adopt(options: argparse.Namespace, identity: bytes) -> None:

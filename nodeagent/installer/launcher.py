@@ -111,14 +111,14 @@ def lock(prefix: pathlib.Path) -> int | None:
     return descriptor
 
 
-def _command(prefix: pathlib.Path, version: str, arguments: list[str]) -> list[str]:
+def _versioned_command_line(prefix: pathlib.Path, version: str, arguments: list[str]) -> list[str]:
     folder = prefix / "versions" / version / "bin"
     # Programs call the other commands with their own PYTHONHOME or PYTHONPATH, which is meant for another Python.
     isolation = "-P" if arguments[:2] == ["server", "run"] else "-I"
     return [str(folder / "python"), isolation, str(folder / "tiercast"), *arguments]
 
 
-class _Agent:
+class _AgentProcess:
     """One run of the server agent. During probation, the agent's log passes through the launcher, because its last line
     usually says why the agent has failed.
     """
@@ -175,7 +175,7 @@ def _feed_watchdog() -> None:
 def _run_on_probation(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
     """Run an agent that is on probation. Return its exit code, and the cause if the probation has failed."""
     try:
-        agent = _Agent(command, is_on_probation=True)
+        agent = _AgentProcess(command, is_on_probation=True)
     except OSError as error:
         return 1, f"the server agent cannot be started: {error.strerror}"
     began, cause, is_proven = time.monotonic(), "", False
@@ -198,8 +198,8 @@ def _run_on_probation(prefix: pathlib.Path, command: list[str]) -> tuple[int, st
     return code, cause or f"the server agent {ending}{agent.last_line and f': {agent.last_line}'}"
 
 
-def _run(command: list[str]) -> int:
-    agent = _Agent(command, is_on_probation=False)
+def _run_without_probation(command: list[str]) -> int:
+    agent = _AgentProcess(command, is_on_probation=False)
     while (code := agent.wait()) is None:
         pass
     return 0 if code == SWITCH and agent.was_stopped else code
@@ -209,13 +209,13 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
     """Run the server agent until it exits, and return `SWITCH` if the state now names another version."""
     state = read(prefix)
     if not state.get("trial") or not is_complete(prefix, state.get("previous")):
-        return _run(_command(prefix, state["current"], arguments))
+        return _run_without_probation(_versioned_command_line(prefix, state["current"], arguments))
     starts = state["trial"].get("starts", 0)
     code, cause = 1, f"the server agent was interrupted {STARTS} times before it became ready"
     if starts < STARTS:
         with contextlib.suppress(OSError):  # a full disk must not keep the server down
             write(prefix, {**state, "trial": {**state["trial"], "starts": starts + 1, "started": False}})
-        code, cause = _run_on_probation(prefix, _command(prefix, state["current"], arguments))
+        code, cause = _run_on_probation(prefix, _versioned_command_line(prefix, state["current"], arguments))
     if not cause:
         return code
     journal = os.fstat(2)
@@ -226,7 +226,7 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
     with contextlib.suppress(OSError):
         write(prefix, given_up(state, cause))
         return SWITCH
-    return _run(_command(prefix, state["previous"], arguments))
+    return _run_without_probation(_versioned_command_line(prefix, state["previous"], arguments))
 
 
 def main() -> None:
@@ -235,7 +235,7 @@ def main() -> None:
     if not (version := read(prefix)["current"]):
         sys.exit(f"error: no version of Tiercast is installed in {prefix}; install a release again")
     if arguments[:2] != ["server", "run"] or "--help" in arguments or lock(prefix) is None:
-        command = _command(prefix, version, arguments)
+        command = _versioned_command_line(prefix, version, arguments)
         os.execv(command[0], command)  # noqa: S606 an installed version
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_FORWARDED, signal.SIGCHLD))
     is_first_process = os.getpid() == 1 and "--stop-nodes" not in arguments

@@ -65,7 +65,7 @@ def run_checks(request: CheckOptions, clock: effects.Clock) -> tuple[CheckResult
     check. A failed check does not stop the others.
     """
     rows = [*_check_address(request.address), *_check_clocks(request, clock), _check_directory(request.root)]
-    return (*rows, _check_space(request.root), *_check_disk(request.root), _check_descriptors())
+    return (*rows, _check_space(request.root), *_check_disk(request.root), _check_open_file_limit())
 
 
 def exit_code(rows: tuple[CheckResult, ...]) -> int:
@@ -263,7 +263,7 @@ def _file_system(place: pathlib.Path) -> str:
     return kind
 
 
-def _check_descriptors() -> CheckResult:
+def _check_open_file_limit() -> CheckResult:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit_text = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
     hint = (

@@ -41,12 +41,12 @@ def data_directories(layout: settings.ServerDirectoryLayout) -> dict[str, pathli
     roles are omitted.
     """
     result = sorted(layout.state.iterdir()) if layout.state.is_dir() else []
-    return {path.name: path for path in result if _is_of_program(path)}
+    return {path.name: path for path in result if _is_program_data_folder(path)}
 
 
-def _is_of_program(folder: pathlib.Path) -> bool:
+def _is_program_data_folder(folder: pathlib.Path) -> bool:
     """A program with its own user may have replaced its `files`, so the owner of the directory counts too."""
-    if not folder.is_dir() or state_links.identity_behind(folder):
+    if not folder.is_dir() or state_links.linked_state_name(folder):
         return False
     is_handed_over = folder.lstat().st_uid not in {0, folder.parent.stat().st_uid}
     return is_handed_over or safe_files.exists(folder / "files" / folder.name, folder)
@@ -76,21 +76,23 @@ def format_size(size: float) -> str:
     raise AssertionError("the loop must return at the largest unit")
 
 
-def table(layout: settings.ServerDirectoryLayout, present: frozenset[str]) -> str:
+def format_leftover_table(layout: settings.ServerDirectoryLayout, present: frozenset[str]) -> str:
     """Return a table of the data that removed roles have left on this server. `present` names the roles that still
     run here.
     """
     leftovers = {role: path for role, path in data_directories(layout).items() if role not in present}
     if not leftovers:
         return "no removed role has left data on this server"
-    renamed = {identity: name for name, identity in _identities(layout).items() if name != identity}
+    renamed = {
+        identity: name for name, identity in _state_directories_by_name(layout).items() if name != identity
+    }
     return "\n".join(
         f"{renamed.get(role, role):<24}{format_size(size_bytes(path)):>12}  {path}"
         for role, path in leftovers.items()
     )
 
 
-def _identities(layout: settings.ServerDirectoryLayout) -> dict[str, str]:
+def _state_directories_by_name(layout: settings.ServerDirectoryLayout) -> dict[str, str]:
     """Return the state directory for each name under which it is known: its own, and that of its last role."""
     folders = data_directories(layout)
     last = {
@@ -101,13 +103,15 @@ def _identities(layout: settings.ServerDirectoryLayout) -> dict[str, str]:
     return last | {identity: identity for identity in folders}
 
 
-def clean(layout: settings.ServerDirectoryLayout, role: str, present: frozenset[str], *, sure: bool) -> str:
+def delete_removed_role_data(
+    layout: settings.ServerDirectoryLayout, role: str, present: frozenset[str], *, sure: bool
+) -> str:
     """Delete the data that a removed role has left on this server, and return a message that describes the result.
 
     `present` names the roles that still run here, and `sure` skips the confirmation prompt. Raises `NotFoundError`
     if the role has no data, `InUseError` if the data is in use, and `click.Abort` if the user declines.
     """
-    identity = _identities(layout).get(role, role)
+    identity = _state_directories_by_name(layout).get(role, role)
     folder = data_directories(layout).get(identity)
     if folder is None and role not in present:
         hint = "run `tiercast server clean` to list the data of removed roles"
@@ -122,7 +126,10 @@ def clean(layout: settings.ServerDirectoryLayout, role: str, present: frozenset[
         raise errors.RefusedError(f"{folder} is a link to {folder.readlink()}", hint=hint)
     shared = shared_data.find_shared(layout.state, identity)
     if use := next(
-        _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
+        _describe_remaining_references(
+            layout, folder, present, {link for links in shared.values() for link in links}
+        ),
+        "",
     ):
         raise errors.InUseError(
             f"the data of {role} is still in use: {use}",
@@ -134,7 +141,7 @@ def clean(layout: settings.ServerDirectoryLayout, role: str, present: frozenset[
         click.confirm(
             f"permanently delete {folder} ({format_size(size_bytes(folder))}){exception}?", abort=True
         )
-    shared_data.move_out(layout.state, identity, present)
+    shared_data.move_shared_files_out(layout.state, identity, present)
     size = format_size(size_bytes(folder))
     safe_files.remove_tree(folder, layout.state)
     for link in state_links.links_to(layout.state, identity):
@@ -145,7 +152,7 @@ def clean(layout: settings.ServerDirectoryLayout, role: str, present: frozenset[
     return f"removed {folder} ({size}){exception}"
 
 
-def _other_uses(
+def _describe_remaining_references(
     layout: settings.ServerDirectoryLayout,
     folder: pathlib.Path,
     present: frozenset[str],

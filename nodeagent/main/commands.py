@@ -27,7 +27,7 @@ _DIR = click.option(
 )
 
 
-class _Group(command_group.Group):
+class _PluginCommandGroup(command_group.Group):
     """A command group that also loads commands from entry points."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -58,7 +58,7 @@ class _Group(command_group.Group):
         return super().resolve_command(ctx, args)
 
 
-@click.group(cls=_Group)
+@click.group(cls=_PluginCommandGroup)
 def server() -> None:
     """Create, run and inspect the server on this machine."""
 
@@ -138,7 +138,7 @@ def status(directory: str | None, output: str) -> None:
     if output == "json":
         click.echo(answer.decode())
         return
-    _show(msgspec.json.decode(answer))
+    _print_status(msgspec.json.decode(answer))
 
 
 @server.command()
@@ -213,9 +213,9 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     present = cleaning.running_roles(ask_server(directory, "status"))
     _result, layout = _settings(directory)
     if role is None:
-        click.echo(cleaning.table(layout, present))
+        click.echo(cleaning.format_leftover_table(layout, present))
     else:
-        click.echo(cleaning.clean(layout, role, present, sure=yes))
+        click.echo(cleaning.delete_removed_role_data(layout, role, present, sure=yes))
 
 
 @server.command()
@@ -251,7 +251,7 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
     return control_client.request(_settings(directory)[1], verb, data)
 
 
-def _show(result: dict[str, Any]) -> None:
+def _print_status(result: dict[str, Any]) -> None:
     import msgspec  # noqa: PLC0415 as above
 
     from coordinator.support import group_states  # noqa: PLC0415 as above

@@ -22,7 +22,7 @@ STOP_S = limits.SERVER_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for 
 POLL_INTERVAL_S = 0.05
 
 
-def ask(
+def request_with_code(
     layout: settings.ServerDirectoryLayout, cluster: names.ClusterId, verb: str, data: bytes = b""
 ) -> tuple[str, bytes]:
     """Send a request and return its error code and response. The code is empty on success. Raises
@@ -50,7 +50,7 @@ def request(layout: settings.ServerDirectoryLayout, verb: str, data: bytes = b""
         hint = "pass the server's directory with --dir"
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
-    code, answer = ask(layout, identity.cluster, verb, data)
+    code, answer = request_with_code(layout, identity.cluster, verb, data)
     if code == "no_node":
         raise errors.RefusedError("the role's worker process is still starting", hint="try again in a moment")
     if code:
@@ -67,7 +67,9 @@ def wait_for_exit(
     `within_s` seconds, not counting the time in which a program drains.
     """
     pause = threading.Event()
-    deadline = stop_deadline.Deadline(layout.nodes, within_s, clock.SystemClock().monotonic, on_draining)
+    deadline = stop_deadline.DrainAwareDeadline(
+        layout.nodes, within_s, clock.SystemClock().monotonic, on_draining
+    )
     while _is_locked(layout):
         if deadline.has_passed():
             hint = f"check what is still running with `tiercast server status --dir {layout.quoted_root}`, or read the server's logs"

@@ -20,7 +20,7 @@ def exhaustion_cause(problem: BaseException) -> OSError | None:
     return problem if isinstance(problem, OSError) and errors.lacking(problem) else None
 
 
-def is_full(problem: BaseException) -> bool:
+def is_disk_full_error(problem: BaseException) -> bool:
     """Return whether the error is caused by a full disk."""
     error = exhaustion_cause(problem)
     return error is not None and errors.lacking(error) == "disk_full"
@@ -34,7 +34,7 @@ def translate_full_disk(directory: pathlib.Path, again: str) -> Iterator[None]:
     try:
         yield
     except (OSError, BaseExceptionGroup) as problem:
-        if not is_full(problem):
+        if not is_disk_full_error(problem):
             raise
         raise no_space_error(directory, again) from problem
 

@@ -28,7 +28,7 @@ def fork_from_agent(directory: str) -> list[str] | None:
 
     The function returns None in the parent. Otherwise, it returns like `serve`.
     """
-    code = preload.load(*preload.AGENT_MODULES)
+    code = preload.import_shared_code(*preload.AGENT_MODULES)
     try:
         control, remote = fork_client.socket_pair()
         pid = os.fork()
@@ -36,7 +36,7 @@ def fork_from_agent(directory: str) -> list[str] | None:
         return None  # the agent starts a fork server when it needs one
     if pid:
         remote.close()
-        fork_client.adopt_server(pid, control, stays=immortal.is_supported())
+        fork_client.hand_over_fork_server(pid, control, stays=immortal.is_supported())
         return None
     control.close()
     with remote:
@@ -59,7 +59,7 @@ def _detach() -> None:
                 os.close(descriptor)
 
 
-def serve(directory: str, code: preload.LoadedCode | None = None) -> list[str]:
+def serve(directory: str, code: preload.LoadedCodeSnapshot | None = None) -> list[str]:
     """Run the fork server, which forks a worker process for each request from the server agent. `code` is given
     if the code has already been loaded.
 
@@ -71,7 +71,7 @@ def serve(directory: str, code: preload.LoadedCode | None = None) -> list[str]:
     control = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "rb") as nothing:  # noqa: PTH123 only its descriptor is used
         os.dup2(nothing.fileno(), 0)
-    code = code or preload.load()
+    code = code or preload.import_shared_code()
     while True:
         request, descriptors, _flags, _address = socket.recv_fds(control, fork_protocol.MESSAGE_BYTES, 2)
         if not request or code.is_outdated():

@@ -44,7 +44,7 @@ def run(
         )
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
     try:
-        bundle = _hand_over(layout, identity, path)
+        bundle = _pass_bundle_to_agent(layout, identity, path)
     except OSError as error:
         raise errors.UsageError(f"cannot import {path}: {redaction.reason(error)}") from error
     click.echo(
@@ -53,10 +53,10 @@ def run(
     )
     if now:
         control_client.request(layout, operations.OPEN_WINDOW.name)
-    acks = _wait(layout, bundle, timeout_s, identity.server_id if now else None)
+    acks = _wait_for_site_servers(layout, bundle, timeout_s, identity.server_id if now else None)
     states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
     for server, name in sorted(bundle.servers.items(), key=lambda item: item[1]):
-        click.echo(f"{name}: {_description(bundle, acks.get(server))}")
+        click.echo(f"{name}: {_describe_server_progress(bundle, acks.get(server))}")
     if waiting := sorted(bundle.servers[server] for server, state in states.items() if state == _WINDOW):
         click.echo(
             f"to restart without waiting for the window, run `tiercast server open-window` on {', '.join(waiting)}",
@@ -113,7 +113,7 @@ def _encode_within_limit(receipt: bundles.Receipt) -> bytes:
     return msgspec.msgpack.encode(bundles.Receipt(receipt.rows, included))
 
 
-def _hand_over(
+def _pass_bundle_to_agent(
     layout: settings.ServerDirectoryLayout, identity: authority.Identity, path: pathlib.Path
 ) -> bundles.Bundle:
     """Pass a bundle file to the server agent, which verifies and accepts it, and then unpack the bundle's
@@ -127,7 +127,9 @@ def _hand_over(
         parts = bundle_file.verify_and_list_parts(file)
         files.write(bundle_forwarder.INCOMING, b"".join(bundle_file.read_part_blocks(file, parts[0])))
         try:
-            code, response = control_client.ask(layout, identity.cluster, operations.IMPORT.name)
+            code, response = control_client.request_with_code(
+                layout, identity.cluster, operations.IMPORT.name
+            )
         finally:
             files.remove(bundle_forwarder.INCOMING)
         if code:
@@ -142,7 +144,7 @@ def _hand_over(
         bundle = msgspec.msgpack.decode(response, type=bundles.Bundle)
         for part in parts[1:]:
             if part.name in bundle.artifacts:
-                _unpack(
+                _unpack_artifact(
                     file,
                     part,
                     bundle.artifacts[part.name],
@@ -166,7 +168,9 @@ def _artifact_stores(
     return caches or [store.Store(layout.releases, read_only=True)]
 
 
-def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]) -> None:
+def _unpack_artifact(
+    file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]
+) -> None:
     """Verify one artifact of a bundle file, and add the artifact to each of `stores` that does not have it yet."""
     for destination in stores:
         if destination.has(part.name):
@@ -180,7 +184,7 @@ def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[
             store.remove_tree(scratch)
 
 
-def _wait(
+def _wait_for_site_servers(
     layout: settings.ServerDirectoryLayout,
     bundle: bundles.Bundle,
     timeout_s: float,
@@ -200,7 +204,7 @@ def _wait(
         time.sleep(POLL_S)
 
 
-def _description(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
+def _describe_server_progress(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
     """Describe a server's progress with the bundle's revision. If the server has the revision but is not ready, the
     description includes the reason.
     """

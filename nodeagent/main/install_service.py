@@ -97,9 +97,11 @@ def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Itera
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     has_launcher = release.running_folder() is not None
-    unit = systemd_unit.Unit(command_path(), str(root), _owner(root, user), machine.version(), has_launcher)
-    _check_free(machine, wanted)
-    programs = machine.units / control_group.programs_unit(wanted.name)
+    unit = systemd_unit.Unit(
+        command_path(), str(root), _service_user(root, user), machine.version(), has_launcher
+    )
+    _check_no_conflicting_unit(machine, wanted)
+    programs = machine.units / control_group.programs_unit_name(wanted.name)
     if os.path.lexists(programs) and not _is_programs_unit(programs):
         raise _foreign_unit_error(programs)
     if wanted.dry_run:
@@ -161,7 +163,7 @@ def uninstall(machine: Systemd, wanted: InstallOptions) -> Iterator[str]:
 def remove_units(machine: Systemd, name: str) -> None:
     """Stop a server's unit and its companion unit, and delete their files."""
     machine.call("stop", name)
-    programs = machine.units / control_group.programs_unit(name)
+    programs = machine.units / control_group.programs_unit_name(name)
     if _is_programs_unit(programs):
         machine.call("stop", programs.name)
         programs.unlink()
@@ -169,7 +171,7 @@ def remove_units(machine: Systemd, name: str) -> None:
     machine.call("daemon-reload")
 
 
-def served_directories(machine: Systemd) -> dict[str, str]:
+def server_directories_by_unit(machine: Systemd) -> dict[str, str]:
     """Return the server directory of each unit that Tiercast wrote, by the unit's name."""
     served = {path.name: _server_directory(path) for path in sorted(machine.units.glob("*.service"))}
     return {name: directory for name, directory in served.items() if directory is not None}
@@ -195,7 +197,7 @@ def command_path() -> str:
     return str(result)
 
 
-def _owner(root: pathlib.Path, user: str | None) -> str:
+def _service_user(root: pathlib.Path, user: str | None) -> str:
     """Return the user that the service runs as. The default is the owner of the server's directory. Raises
     `UsageError` if the requested `user` does not exist, or is neither that owner nor root.
     """
@@ -230,7 +232,7 @@ def check_rights(machine: Systemd) -> None:
         )
 
 
-def _check_free(machine: Systemd, wanted: InstallOptions) -> None:
+def _check_no_conflicting_unit(machine: Systemd, wanted: InstallOptions) -> None:
     """Raise `InUseError` if the unit's name or the server's directory is already used by another unit."""
     path, root = machine.units / wanted.name, str(wanted.layout.root)
     served = _server_directory(path)
@@ -267,7 +269,7 @@ def _server_directory(path: pathlib.Path) -> str | None:
 
 def _is_programs_unit(path: pathlib.Path) -> bool:
     try:
-        return not path.is_symlink() and systemd_unit.is_programs_text(path.read_text(encoding="utf-8"))
+        return not path.is_symlink() and systemd_unit.is_companion_unit_text(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError):
         return False
 

@@ -61,25 +61,25 @@ class _TlsSession:
 
     def handshake(self) -> None:
         """Perform the TLS handshake. Like all methods of this class, it raises `OSError` or `EOFError`."""
-        self._complete(self._tls.do_handshake)
+        self._drive_tls_operation(self._tls.do_handshake)
 
     def certificate(self) -> bytes:
         return self._tls.getpeercert(True) or b""
 
     def send(self, data: bytes) -> None:
-        self._complete(lambda: self._tls.write(data))
+        self._drive_tls_operation(lambda: self._tls.write(data))
 
     def receive(self, size: int) -> bytes:
         """Read and return exactly `size` bytes."""
         data = b""
         while len(data) < size:
-            piece = self._complete(functools.partial(self._tls.read, size - len(data)))
+            piece = self._drive_tls_operation(functools.partial(self._tls.read, size - len(data)))
             if not piece:
                 raise EOFError("the server closed the connection")
             data += piece
         return data
 
-    def _complete(self, operation: Callable[[], _Outcome]) -> _Outcome:
+    def _drive_tls_operation(self, operation: Callable[[], _Outcome]) -> _Outcome:
         while True:
             try:
                 outcome = operation()

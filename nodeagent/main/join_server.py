@@ -126,7 +126,7 @@ def _earlier_result(layout: settings.ServerDirectoryLayout, line: join_lines.Joi
     hint = "choose another directory with --dir, or remove this one if you are sure that it is not needed"
     if not layout.root.is_dir():
         raise errors.InUseError(f"{layout.root} is not a directory", hint=hint)
-    leave_system.check_not_begun(layout)
+    leave_system.check_no_unfinished_leave(layout)
     root = disk.DirectoryDisk(layout.root)
     if root.read(authority.DIRECTORY + "server.pem") is None:
         result = {path.name for path in layout.root.iterdir()} - LEFT_OVER - {"identity"}
@@ -166,7 +166,7 @@ def _obtain_grant(
         fatal: errors.TiercastError | None = None
         for place in wanted.places:
             try:
-                cluster, grant = _request_on_machine(place, wanted, key_pem, dependencies.clock)
+                cluster, grant = _request_with_agent_fallback(place, wanted, key_pem, dependencies.clock)
             except _TemporaryError as reason:
                 if redaction.reason(reason) != last_error:
                     last_error = redaction.reason(reason)
@@ -185,7 +185,7 @@ def _obtain_grant(
         dependencies.sleep(wait_s)
 
 
-def _request_on_machine(
+def _request_with_agent_fallback(
     place: join_client.ServerAddress, wanted: JoinOptions, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
     """Send the join request to one address. If a standby coordinator responds, send the request again to the server
@@ -210,12 +210,12 @@ def _request_grant(
     try:
         with join_client.JoinConnection(place, wanted.local_address, wanted.proxy) as connection:
             cluster, ca_pem = connection.verify_server(wanted.line.pin)
-            request, public = _request(wanted, key_pem, cluster, clock)
+            request, public = _build_join_request(wanted, key_pem, cluster, clock)
             answer = connection.send_request(request)
     except errors.UnreachableError as problem:
         raise _TemporaryError(problem.message) from problem
     if answer.code:
-        raise _refusal(place, answer)
+        raise _rejection_error(place, answer)
     grant = _verify_grant(wanted.line, cluster, public, answer.data)
     if grant.ca_pem != ca_pem:
         raise errors.IdentityError(
@@ -224,7 +224,7 @@ def _request_grant(
     return cluster, grant
 
 
-def _request(
+def _build_join_request(
     wanted: JoinOptions, key_pem: bytes, cluster: names.ClusterId, clock: effects.Clock
 ) -> tuple[join_messages.Request, bytes]:
     csr = x509.load_pem_x509_csr(certificates.signing_request(key_pem, "joining"))
@@ -237,7 +237,7 @@ def _request(
     return join_messages.Request(wanted.line.id, der, wall, proof), public
 
 
-def _refusal(place: join_client.ServerAddress, answer: join_messages.Answer) -> Exception:
+def _rejection_error(place: join_client.ServerAddress, answer: join_messages.Answer) -> Exception:
     """Return the exception for a rejected join request. The rejection comes from the coordinator, or from a server
     that could not reach the coordinator.
     """

@@ -93,7 +93,7 @@ def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Leav
         ) from error
 
 
-def check_not_begun(layout: settings.ServerDirectoryLayout) -> None:
+def check_no_unfinished_leave(layout: settings.ServerDirectoryLayout) -> None:
     """Check that no removal of this server was left unfinished. Raises `InUseError` if the server has left the
     system but its files are still here.
     """
@@ -114,7 +114,7 @@ def leave(layout: settings.ServerDirectoryLayout, report: Callable[[str], None])
     with contextlib.suppress(errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
         _ask_agent(layout, "stop")  # unless it had stopped by then, and a part of its identity was deleted
     control_client.wait_for_exit(layout, control_client.STOP_S)
-    _delete(layout)
+    _delete_server_files(layout)
 
 
 def _deregister(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> None:
@@ -164,20 +164,20 @@ def _wait_for_rejection(layout: settings.ServerDirectoryLayout, within_s: float)
         pause.wait(POLL_INTERVAL_S)
 
 
-def _delete(layout: settings.ServerDirectoryLayout) -> None:
+def _delete_server_files(layout: settings.ServerDirectoryLayout) -> None:
     """Delete the files of a server that has left the system. The file with the coordinator's confirmation is
     deleted last, so that the command can resume an interrupted deletion.
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:
-        remove(layout.root / name)
+        remove_path(layout.root / name)
     for path in layout.identity.iterdir():
         if path.name != pathlib.PurePath(LEFT_FILE).name:
-            remove(path)
-    remove(layout.identity)
+            remove_path(path)
+    remove_path(layout.identity)
 
 
-def remove(place: pathlib.Path) -> None:
+def remove_path(place: pathlib.Path) -> None:
     """Delete a file or a folder, if it exists, without following links. Raises `OSError` on failure."""
     if place.is_dir() and not place.is_symlink():
         if os.getuid() != 0:
@@ -208,9 +208,9 @@ def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> jo
     )
     claim = claims.read(layout.root, identity.server_id)
     carried = join_messages.encode(join_messages.RelayedRequest(identity.server_id, request, claim))
-    code, answer = control_client.ask(layout, identity.cluster, join_messages.LEAVE, carried)
+    code, answer = control_client.request_with_code(layout, identity.cluster, join_messages.LEAVE, carried)
     if code:
-        raise _refusal(code, answer, identity)
+        raise _rejection_error(code, answer, identity)
     try:
         return msgspec.json.decode(answer, type=join_messages.LeaveResponse)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -219,7 +219,7 @@ def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> jo
         ) from error
 
 
-def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:
+def _rejection_error(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:
     elsewhere = (
         f"or run `tiercast server expel {identity.server_id}` on another machine and delete this directory"
     )
@@ -242,7 +242,7 @@ def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.T
 
 
 def _ask_agent(layout: settings.ServerDirectoryLayout, verb: str) -> bytes:
-    code, answer = control_client.ask(layout, _identity(layout).cluster, verb)
+    code, answer = control_client.request_with_code(layout, _identity(layout).cluster, verb)
     if code:
         raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
     return answer
@@ -254,7 +254,7 @@ def _status(layout: settings.ServerDirectoryLayout) -> _Status:
 
 def _wait_for_workers_to_stop(layout: settings.ServerDirectoryLayout) -> None:
     pause = threading.Event()
-    deadline = stop_deadline.Deadline(layout.nodes, STOPS_S, clock.SystemClock().monotonic)
+    deadline = stop_deadline.DrainAwareDeadline(layout.nodes, STOPS_S, clock.SystemClock().monotonic)
     while True:
         running = [node.node for node in _status(layout).nodes if node.state != "stopped"]
         if not running:

@@ -75,7 +75,7 @@ class Node:
         env = driver.DriverEnv(self._clock, self._random, None)
         self._driver = driver.Driver(self._follower, env, self._perform)
         memory = disk.DirectoryDisk(given.node_directory)
-        self._marks = ready_marks.Marks(pathlib.Path(given.node_directory))
+        self._marks = ready_marks.ReadyMarkWriter(pathlib.Path(given.node_directory))
         self._referring = anyio.Event()
         """An event that is set while any role of this worker process refers to a program with standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
@@ -96,12 +96,12 @@ class Node:
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             tasks.start_soon(self._end_on_signal)
-            tasks.start_soon(self._leave_when_idle)
-            tasks.start_soon(self._watch_driver)
+            tasks.start_soon(self._exit_when_jobs_idle)
+            tasks.start_soon(self._raise_on_driver_failure)
             tasks.start_soon(reaping.run)
             tasks.start_soon(self._rotate_log)
-            self._follower.set_active(active_state.read_followed(self._layout.root))
-            tasks.start_soon(self._follow_active)
+            self._follower.set_active_instances(active_state.read_followed(self._layout.root))
+            tasks.start_soon(self._watch_active_instances)
             self._driver.act(self._follower.begin(self._clock.monotonic()))
             self._driver.start()
             await self._host.run()
@@ -115,7 +115,7 @@ class Node:
                 await self._host.stop()
                 return
 
-    async def _leave_when_idle(self) -> None:
+    async def _exit_when_jobs_idle(self) -> None:
         """After SIGUSR1, exit as soon as no job has a run to start or to finish; see `servershell.idle_jobs`."""
         with anyio.open_signal_receiver(signal.SIGUSR1) as received:
             await anext(received)
@@ -136,9 +136,11 @@ class Node:
         path = self._layout.logs / f"{self._spec.node}.log"
         while True:
             output.rotate(path, limits.LOG_ROTATE_BYTES)
-            await ticks.poll_until(lambda: output.is_full(path, limits.LOG_ROTATE_BYTES), LOG_LOOKED_AT_S)
+            await ticks.poll_until(
+                lambda: output.has_reached_size_limit(path, limits.LOG_ROTATE_BYTES), LOG_LOOKED_AT_S
+            )
 
-    async def _follow_active(self) -> None:
+    async def _watch_active_instances(self) -> None:
         """Watch which instances are active, so that a role that refers to a program with standbys gets the address
         of the active instance.
         """
@@ -147,9 +149,9 @@ class Node:
             while True:
                 await self._referring.wait()
                 await watch.wait(ticks.delay_s(ACTIVE_READ_AGAIN_S))
-                self._poll_active()
+                self._poll_active_instances()
 
-    def _poll_active(self) -> bool:
+    def _poll_active_instances(self) -> bool:
         """Check which instance of each program with standbys is active. If that has changed, reconfigure the roles
         and return True.
         """
@@ -157,10 +159,10 @@ class Node:
         if active == self._follower.active:
             return False
         self._given_up = ""  # crashes with other parameters do not count against these
-        self._driver.act(self._follower.set_active(active))
+        self._driver.act(self._follower.set_active_instances(active))
         return True
 
-    async def _watch_driver(self) -> None:
+    async def _raise_on_driver_failure(self) -> None:
         problem = await self._driver.failed
         raise problem
 
@@ -170,8 +172,8 @@ class Node:
                 self._configure(view, roles)
             case follower.Retry():
                 self._host.retry()
-            case follower.MayRestart():
-                self._tasks.start_soon(self._check_restart, output)
+            case follower.RestartQuery():
+                self._tasks.start_soon(self._answer_restart_query, output)
             case follower.Restart(name, link, number):
                 self._host.restart(name, lambda: self._driver.act(self._follower.answer(link, number, "")))
             case _:
@@ -179,14 +181,14 @@ class Node:
                     f"the worker process received an unknown output from its state machine: {output!r}"
                 )
 
-    async def _check_restart(self, request: follower.MayRestart) -> None:
+    async def _answer_restart_query(self, request: follower.RestartQuery) -> None:
         reason = await self._host.postpones_restart(request.role)
         self._driver.act(self._follower.answer(request.link, request.id, "", reason.encode(errors="replace")))
 
     def _configure(self, view: role.View, roles: tuple[events.DesiredRole, ...]) -> None:
         if self._follower.refers:
             self._referring.set()
-            if self._poll_active():
+            if self._poll_active_instances():
                 return  # they are configured with the instances that are active by now, and with no others before
         elif self._referring.is_set():
             self._referring = anyio.Event()
@@ -201,7 +203,9 @@ class Node:
         _LOG.info("node acks", **facts)
         self._marks.publish(
             (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),
-            ready_marks.Progress(ack.version, *self._host.dependents(), self._host.draining_roles),
+            ready_marks.Progress(
+                ack.version, *self._host.start_order_dependencies(), self._host.draining_roles
+            ),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 

@@ -50,7 +50,7 @@ DECODED_TYPES = (
 """The types that a worker process decodes. msgspec analyzes a type on first use, and stores the result in the class."""
 
 
-class LoadedCode:
+class LoadedCodeSnapshot:
     """A snapshot of the files from which this process has loaded its code, used to detect an upgrade."""
 
     def __init__(self, files: Iterable[str], directories: Iterable[str], since: float) -> None:
@@ -61,21 +61,21 @@ class LoadedCode:
         """
         files = list(files)
         self._paths = "\0".join([*files, *directories])  # one object, so that a check unshares few pages
-        self._state = self._current_state()
+        self._state = self._files_fingerprint()
         now = clock.SystemClock().wall()
-        self._changed_while_loading = any(since < _state_of(path)[0] <= now for path in files)
+        self._changed_while_loading = any(since < _file_stamp(path)[0] <= now for path in files)
 
     def is_outdated(self) -> bool:
         """Return whether the code on disk may differ from the loaded code, because a recorded file or directory has
         been modified, replaced, created or deleted.
         """
-        return self._changed_while_loading or self._current_state() != self._state
+        return self._changed_while_loading or self._files_fingerprint() != self._state
 
-    def _current_state(self) -> int:
-        return hash(tuple(map(_state_of, self._paths.split("\0"))))
+    def _files_fingerprint(self) -> int:
+        return hash(tuple(map(_file_stamp, self._paths.split("\0"))))
 
 
-def _state_of(path: str) -> tuple[float, int, int]:
+def _file_stamp(path: str) -> tuple[float, int, int]:
     try:
         status = os.stat(path)  # noqa: PTH116 several times faster than pathlib
     except OSError:
@@ -83,7 +83,7 @@ def _state_of(path: str) -> tuple[float, int, int]:
     return (status.st_ctime, status.st_ino, status.st_size)
 
 
-def load(*optional: str) -> LoadedCode:
+def import_shared_code(*optional: str) -> LoadedCodeSnapshot:
     """Import and initialize the code that worker processes have in common. The fork server calls this function
     once, so that the worker processes need not load the code themselves. The `optional` modules are
     loaded too, if they can be. Return a snapshot of the loaded files.
@@ -103,7 +103,7 @@ def load(*optional: str) -> LoadedCode:
     blank_key = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(32))
     blank_key.public_key().verify(blank_key.sign(b""), b"")  # OpenSSL builds its tables on first use
     files = filter(None, (vars(module).get("__file__") for module in list(sys.modules.values())))
-    code = LoadedCode([sys.executable, *files], sys.path, _start_time())
+    code = LoadedCodeSnapshot([sys.executable, *files], sys.path, _start_time())
     gc.collect()
     immortal.mark_all()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it

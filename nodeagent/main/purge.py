@@ -68,7 +68,7 @@ def plan(
     """
     own = release.running_folder()
     prefix = None if own is None else own.parents[2]
-    served = install_service.served_directories(machine)
+    served = install_service.server_directories_by_unit(machine)
     units = tuple(name for name, directory in served.items() if directory == str(layout.root))
     if unit in served and unit not in units:
         raise errors.InUseError(
@@ -153,7 +153,7 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
                 node_folder.remove(folder)
             _remove_if_empty(path)
         else:
-            leave_system.remove(path)
+            leave_system.remove_path(path)
     if deleted:
         report(f"deleted  the server in {layout.root}")
     if layout.identity in deleted:
@@ -188,7 +188,7 @@ def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) ->
         if (path := pathlib.Path(link)).is_symlink() and path.resolve() == command.resolve():
             path.unlink()
     for path in (*_existing(prefix, (*INSTALLATION, "lib/tiercast")), command):
-        leave_system.remove(path)
+        leave_system.remove_path(path)
     for path in (*prefix.glob("site-packages*"), prefix / "lib", command.parent, prefix):
         _remove_if_empty(path)
     report(f"deleted  the installation in {prefix}")

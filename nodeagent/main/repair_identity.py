@@ -28,7 +28,7 @@ def repair(
     if a file is lost and has no copy.
     """
     root, cached = disk.DirectoryDisk(layout.root), dict(book.load().objects)
-    trust = _trust(root, identity, cached.get(mirror.TRUST_KEY))
+    trust = _load_or_restore_trust(root, identity, cached.get(mirror.TRUST_KEY))
     keyring = signing.Keyring.from_trusted_bundle(trust, identity.cluster)
     key = mirror.ADMISSION_PREFIX + identity.server_id
     raw = root.read(authority.ADMISSION_FILE)
@@ -47,7 +47,9 @@ def repair(
     return trust
 
 
-def _trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None) -> bytes:
+def _load_or_restore_trust(
+    root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None
+) -> bytes:
     for raw, is_repaired in ((root.read(authority.TRUST_FILE), False), (copy, True)):
         try:
             signing.Keyring.from_trusted_bundle(raw or b"", identity.cluster)

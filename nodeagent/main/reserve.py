@@ -23,7 +23,7 @@ def release(root: pathlib.Path) -> bool:
     """Give up a part of the reserve if the disk is full. Return whether that was necessary and possible."""
     try:
         files = sorted((root / FOLDER).iterdir())[:NEEDED_FILES]
-        if not files or not _is_full(root / FOLDER):
+        if not files or not _is_disk_full(root / FOLDER):
             return False
         for file in files:
             file.unlink()
@@ -32,25 +32,25 @@ def release(root: pathlib.Path) -> bool:
     return True
 
 
-def fill(root: pathlib.Path) -> None:
+def refill_if_space(root: pathlib.Path) -> None:
     """Complete the reserve if the disk has plenty of space. This function blocks."""
     with contextlib.suppress(OSError):
         missing = [path for number in range(FILES) if not (path := root / FOLDER / str(number)).exists()]
-        if missing and _has_plenty(root):
+        if missing and _has_plenty_of_space(root):
             (root / FOLDER).mkdir(mode=0o700, exist_ok=True)
             for path in missing:
                 with path.open("wb") as file:
                     os.posix_fallocate(file.fileno(), 0, FILE_BYTES)
 
 
-def _has_plenty(root: pathlib.Path) -> bool:
+def _has_plenty_of_space(root: pathlib.Path) -> bool:
     disk = os.statvfs(root)
     return disk.f_bavail * disk.f_frsize >= PLENTY_BYTES and (
         not disk.f_files or disk.f_favail >= PLENTY_INODES
     )
 
 
-def _is_full(folder: pathlib.Path) -> bool:
+def _is_disk_full(folder: pathlib.Path) -> bool:
     """Try to allocate what a start needs, because the free space does not show quotas or the blocks kept for root."""
     try:
         with tempfile.TemporaryFile(dir=folder) as file:

@@ -31,7 +31,7 @@ _DIR = click.option(
 )
 
 
-class _Server:
+class _AgentClient:
     """A client for the server agent that runs in a given directory."""
 
     def __init__(self, directory: str | None) -> None:
@@ -67,7 +67,9 @@ class _Server:
         return roles[name]
 
 
-def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
+def _parse_duration_option(
+    _context: click.Context, _parameter: click.Parameter, text: str | None
+) -> float | None:
     try:
         return None if text is None else units.parse_duration_s(text)
     except ValueError:
@@ -84,7 +86,7 @@ def _printable(text: str) -> str:
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
 @click.option(
     "--since",
-    callback=_seconds,
+    callback=_parse_duration_option,
     metavar="DURATION",
     help="Print only the lines from this recent period.",
 )
@@ -102,7 +104,7 @@ def logs(
             "--follow cannot be combined with --previous, because the previous run has ended",
             hint="omit -f or --previous",
         )
-    path = _log_of(_Server(directory), role)
+    path = _log_of(_AgentClient(directory), role)
     wanted = program_messages.LogRange(
         tail=tail if tail is not None else -1 if previous or since is not None else 1000,
         since=0.0 if since is None else clock.SystemClock().wall() - since,
@@ -127,7 +129,7 @@ def logs(
         time.sleep(0 if page.more else POLL_S)
 
 
-def _log_of(server: _Server, name: str) -> pathlib.Path:
+def _log_of(server: _AgentClient, name: str) -> pathlib.Path:
     """Return a role's own log or, for a role without a program, the log of its worker process."""
     logs_by_role = {path.stem: path for path in server.layout.logs.glob("*.log")}
     if name in logs_by_role:
@@ -143,14 +145,14 @@ def _log_of(server: _Server, name: str) -> pathlib.Path:
 @click.command()
 @_DIR
 @click.argument("role")
-@click.option("--timeout", callback=_seconds, default="10m", show_default=True, metavar="DURATION",
+@click.option("--timeout", callback=_parse_duration_option, default="10m", show_default=True, metavar="DURATION",
               help="Wait this long for the role to become ready.")  # fmt: skip
 @yes_option.accepted
 def restart(directory: str | None, role: str, timeout: float) -> int:
     """Restart a role on this server with its current parameters, and wait until it is ready."""
     from coordinator.propagation import operations  # noqa: PLC0415 only this command needs it
 
-    server = _Server(directory)
+    server = _AgentClient(directory)
     role = server.find(role)[1].role
     server.ask(operations.RESTART.name, role.encode())
     began, failed_since = time.monotonic(), None
@@ -185,7 +187,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
     """
     from nodeagent.supervision import job_folder  # noqa: PLC0415 only this command needs it
 
-    server = _Server(directory)
+    server = _AgentClient(directory)
     state = server.find(role)[1]
     role = state.role
     if state.type not in references.JOBS:
@@ -235,7 +237,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @click.option("--receipt", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
               help="Write the receipt to this file [default: FILE.receipt].")  # fmt: skip
-@click.option("--timeout", callback=_seconds, default="5m", show_default=True, metavar="DURATION",
+@click.option("--timeout", callback=_parse_duration_option, default="5m", show_default=True, metavar="DURATION",
               help="Wait this long for the site's servers before writing the receipt.")  # fmt: skip
 @click.option(
     "--now", is_flag=True, help="Let this server start the revision outside its maintenance window."
@@ -259,7 +261,7 @@ def import_(
     from nodeagent.main import import_bundle  # noqa: PLC0415 only this command needs it
 
     return import_bundle.run(
-        _Server(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout, now=now
+        _AgentClient(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout, now=now
     )
 
 
@@ -274,7 +276,7 @@ def open_window(directory: str | None) -> int:
     """
     from coordinator.propagation import operations  # noqa: PLC0415 only this command needs it
 
-    server = _Server(directory)
+    server = _AgentClient(directory)
     revision = operations.OPEN_WINDOW.decode_response(server.ask(operations.OPEN_WINDOW.name))
     if revision:
         click.echo(

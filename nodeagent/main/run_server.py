@@ -34,7 +34,7 @@ REFILL_S = 600.0  # between two attempts to complete the reserve of disk space
 _LOG = logs.Log("servershell")
 
 
-def adopt_identity(layout: settings.ServerDirectoryLayout, file: pathlib.Path) -> None:
+def create_from_identity_file(layout: settings.ServerDirectoryLayout, file: pathlib.Path) -> None:
     """Create the directory of an enrolled server from its identity file. Repeating the call with the same file
     has no effect.
 
@@ -46,7 +46,7 @@ def adopt_identity(layout: settings.ServerDirectoryLayout, file: pathlib.Path) -
 
 def adopt(layout: settings.ServerDirectoryLayout, bundle: authority.EnrollmentBundle) -> None:
     """Create a server's directory from the identity that the server received when it enrolled or joined. Raises
-    `SignatureError` and the same errors as `adopt_identity`.
+    `SignatureError` and the same errors as `create_from_identity_file`.
     """
     layout.check()
     root = disk.DirectoryDisk(layout.root)
@@ -114,7 +114,7 @@ def save_parent_addresses(layout: settings.ServerDirectoryLayout, places: tuple[
     root.write(authority.JOINED_FILE, msgspec.json.encode(tuple(wanted)))
 
 
-def use_proxy(layout: settings.ServerDirectoryLayout, url: str) -> None:
+def save_proxy_setting(layout: settings.ServerDirectoryLayout, url: str) -> None:
     """Store or remove the server's proxy (`server run --proxy`). Raises `UsageError` for an invalid URL."""
     proxy = proxy_setting.parse(url)
     if layout.identity.is_dir():  # otherwise, `run` reports that there is no server
@@ -148,11 +148,11 @@ def start(
     given = settings.read(os.environ, {"dir": directory})
     layout = settings.ServerDirectoryLayout(given.dir)
     if identity is not None:
-        adopt_identity(layout, pathlib.Path(identity))
+        create_from_identity_file(layout, pathlib.Path(identity))
     if places:
         save_parent_addresses(layout, tuple(places))
     if proxy is not None:
-        use_proxy(layout, proxy)
+        save_proxy_setting(layout, proxy)
     return run(layout, local_address, given.log_level, stop_nodes=stop_nodes)
 
 
@@ -174,13 +174,13 @@ def run(
     if not layout.identity.is_dir():
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an enrolled server with --identity"
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
-    leave_system.check_not_begun(layout)
+    leave_system.check_no_unfinished_leave(layout)
     os.umask(0o077)  # all files created here are private to this user
     child_setup.reset_ignored_signals()
-    if installation.is_launched():
+    if installation.is_started_by_launcher():
         syscalls.signal_on_parent_exit(signal.SIGKILL)  # the service manager knows only the launcher
     # During probation, the log passes through a pipe, and the launcher copies it to its own standard error.
-    is_journal = logs.is_journal(f"/proc/{os.getppid()}/fd/2" if installation.is_launched() else 2)
+    is_journal = logs.is_journal(f"/proc/{os.getppid()}/fd/2" if installation.is_started_by_launcher() else 2)
     logs.configure(form=settings.read(os.environ).log_form, level=log_level, journal=is_journal)
     if reserve.release(layout.root):
         _LOG.error("the disk is full, so the server starts with its reserve", directory=str(layout.root))
@@ -189,12 +189,16 @@ def run(
     ):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
-        with lock.DirectoryLock(layout.root), restart_notice.starting(layout):
+        with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout):
             node_folder.remove_program_links(layout.nodes)
-            return _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
+            return _run_retrying_on_shortage(
+                layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS
+            )
 
 
-def _run(layout: settings.ServerDirectoryLayout, local_address: str | None, *, stop_nodes: bool) -> int:
+def _run_retrying_on_shortage(
+    layout: settings.ServerDirectoryLayout, local_address: str | None, *, stop_nodes: bool
+) -> int:
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
@@ -215,7 +219,9 @@ def _run(layout: settings.ServerDirectoryLayout, local_address: str | None, *, s
         else:
             return installed.SWITCH if switching.is_set() else 0
         if begun.is_set() or not is_waiting:
-            remedy = "free some disk space" if disk_space.is_full(resource_error) else "fix the cause"
+            remedy = (
+                "free some disk space" if disk_space.is_disk_full_error(resource_error) else "fix the cause"
+            )
             hint = (
                 f"{remedy}; the server agent will resume automatically, and its worker processes keep running"
             )
@@ -228,7 +234,7 @@ def _run(layout: settings.ServerDirectoryLayout, local_address: str | None, *, s
 
 def _describe_shortage(problem: OSError) -> str:
     """Describe the exhausted resource, for the log and the service manager."""
-    return "the disk is full" if disk_space.is_full(problem) else redaction.reason(problem)
+    return "the disk is full" if disk_space.is_disk_full_error(problem) else redaction.reason(problem)
 
 
 def _warn_if_clock_behind(place: shell.AgentEnv) -> None:
@@ -260,9 +266,9 @@ async def _serve(
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_end_on_signal, layout, agent, tasks.cancel_scope, manager)
-        tasks.start_soon(_keep_reserve, layout)
+        tasks.start_soon(_keep_disk_reserve_filled, layout)
         if manager.is_present:
-            tasks.start_soon(_report, agent, place.ground.clock, manager)
+            tasks.start_soon(_feed_watchdog, agent, place.ground.clock, manager)
         await agent.run(ready)
         if agent.is_switching:
             switches()
@@ -272,9 +278,9 @@ async def _serve(
         tasks.cancel_scope.cancel()
 
 
-async def _keep_reserve(layout: settings.ServerDirectoryLayout) -> None:
+async def _keep_disk_reserve_filled(layout: settings.ServerDirectoryLayout) -> None:
     while True:
-        await anyio.to_thread.run_sync(reserve.fill, layout.root)
+        await anyio.to_thread.run_sync(reserve.refill_if_space, layout.root)
         await anyio.sleep(REFILL_S)
 
 
@@ -298,7 +304,9 @@ async def _end_on_signal(
             return
 
 
-async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager) -> None:
+async def _feed_watchdog(
+    agent: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager
+) -> None:
     """Send watchdog notifications from the server's event loop, so that the service manager notices if the loop
     hangs.
     """

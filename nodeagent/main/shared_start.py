@@ -40,7 +40,7 @@ def restart(directory: pathlib.Path, options: Mapping[str, object]) -> None:
     possible.
     """
     with contextlib.suppress(OSError):
-        if not _can_restart():
+        if not _can_reexec():
             return
         name = os.fsdecode(_PROCESS_NAME.read_bytes().removesuffix(b"\n"))
         with os.fdopen(syscalls.memfd_create(COMMAND), "w", encoding="ascii") as file:
@@ -56,7 +56,7 @@ def restart(directory: pathlib.Path, options: Mapping[str, object]) -> None:
                 signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
 
-def _can_restart() -> bool:
+def _can_reexec() -> bool:
     """Return whether this is the plain `tiercast` command, with nothing that a fresh interpreter would lose."""
     return (
         sys.orig_argv[1:] in (sys.argv, ["-P", *sys.argv])

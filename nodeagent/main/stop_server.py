@@ -26,7 +26,7 @@ def stop(layout: settings.ServerDirectoryLayout, report: Callable[[str], None], 
     """Stop the worker processes and the server agent, and return whether any of them was running. Raises
     `UnreachableError` if an agent runs but does not respond, and `TimedOutError` if a process does not stop.
     """
-    if lock.holder_pid(layout.root) is None and not _responds(layout):
+    if lock.holder_pid(layout.root) is None and not _agent_responds(layout):
         return _stop_without_agent(layout, report)
     control_client.request(layout, "stop")
     if not wait:
@@ -43,7 +43,7 @@ def stop(layout: settings.ServerDirectoryLayout, report: Callable[[str], None], 
     return True
 
 
-def _responds(layout: settings.ServerDirectoryLayout) -> bool:
+def _agent_responds(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether an agent responds. `lock.holder_pid` does not see an agent in another PID namespace."""
     try:
         control_client.request(layout, "status")
@@ -53,7 +53,9 @@ def _responds(layout: settings.ServerDirectoryLayout) -> bool:
 
 
 def _running(layout: settings.ServerDirectoryLayout) -> dict[str, pathlib.Path]:
-    return {folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find(folder)}
+    return {
+        folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find_processes(folder)
+    }
 
 
 def _stop_without_agent(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> bool:
@@ -68,14 +70,14 @@ def _stop_without_agent(layout: settings.ServerDirectoryLayout, report: Callable
         folders = _running(layout)
         workers = wording.count(len(folders), "worker process", "worker processes")
         report(f"stopping: the server agent is not running, so this command stops {workers} and waits")
-        needs = _start_after(layout, folders)
+        needs = _worker_dependencies(layout, folders)
         event_loop.run(lambda: _stop_in_order(folders, needs))
     if left := _running(layout):
         raise errors.TimedOutError(f"these worker processes did not stop: {wording.listing(left)}")
     return True
 
 
-def _start_after(
+def _worker_dependencies(
     layout: settings.ServerDirectoryLayout, folders: Mapping[str, pathlib.Path]
 ) -> dict[str, set[str]]:
     """Return the worker processes that each one depends on. Every cached document counts, because the workers may run
@@ -109,7 +111,7 @@ async def _stop_in_order(folders: Mapping[str, pathlib.Path], needs: dict[str, s
 
 async def _wait_until(condition: Callable[[], bool], folder: pathlib.Path) -> None:
     """Wait for a condition, for as long as the server agent would wait for the worker process in `folder`."""
-    deadline = stop_deadline.Deadline(folder.parent, limits.NODE_STOP_TIMEOUT_S, anyio.current_time)
+    deadline = stop_deadline.DrainAwareDeadline(folder.parent, limits.NODE_STOP_TIMEOUT_S, anyio.current_time)
     while not (condition() or deadline.has_passed()):  # noqa: ASYNC110 the worker processes are not children
         await anyio.sleep(POLL_INTERVAL_S)
 

@@ -142,7 +142,7 @@ TimeoutStopSec={PROGRAMS_STOP_S:.0f}
 """
 
 
-def is_programs_text(text: str) -> bool:
+def is_companion_unit_text(text: str) -> bool:
     """Return whether `text` is a companion unit that Tiercast wrote. The companion unit is the systemd unit that
     holds the cgroups of a server's programs.
     """

@@ -36,7 +36,7 @@ def for_program(
     """
     program = command[0]
     bare = program[0] not in "/{" and ("/" in program or " " in program)
-    if bare or _is_odd(command):
+    if bare or _needs_detailed_check(command):
         yield from for_command(("command",), command, directory)
     if environment and (
         redaction.is_secret_name("\n".join(environment)) or not "".join(environment.values()).isascii()
@@ -44,7 +44,7 @@ def for_program(
         yield from for_environment(environment)
 
 
-def _is_odd(command: Sequence[str]) -> bool:
+def _needs_detailed_check(command: Sequence[str]) -> bool:
     text = "\n" + "\n".join(command)
     if not text.isascii() or not _OPERATORS.isdisjoint(command):
         return True

@@ -24,7 +24,7 @@ _NAMED = re.compile(r"\{([a-z_]{2,20}):([A-Za-z0-9_-]{1,100})\}")
 _ANY = re.compile(r"(?<![{$%])\{([a-z_]{2,20})\}(?!\})")
 
 
-def fill(text: str, values: Mapping[str, str]) -> str:
+def substitute(text: str, values: Mapping[str, str]) -> str:
     """Replace the placeholders such as `{server}` in `text`. `values` must have an entry for each of `NAMES`.
     Placeholders inside the inserted values are not replaced.
     """
@@ -36,7 +36,7 @@ def names_of_kind(text: str, kind: str) -> frozenset[str]:
     return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _is_unescaped(match))
 
 
-def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
+def substitute_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
     """Replace each placeholder `{kind:name}` in `text` for which `values` has the key `(kind, name)`. Placeholders
     inside the inserted values are not replaced.
     """

@@ -53,7 +53,7 @@ class ProcessRole:
 
     _program: program.Program
     _tree: process_tree.ProcessTree
-    _record: run_record.Record
+    _record: run_record.RunRecorder
     _watch: watching.Watch
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class ProcessRole:
             await self._start(params, context)
         except role.RoleRefusedError:
             if params.standby is not None and self._activity is None:
-                activity.report_blocked(self._program)
+                activity.report_start_failure(self._program)
             raise
 
     async def _start(self, params: process_params.ProcessParams, context: role.Context) -> None:
@@ -93,15 +93,15 @@ class ProcessRole:
         await server_order.wait_for_dependencies(
             self._program, durations.seconds(params.start_timeout), may_repeat=True
         )
-        self._record = run_record.Record(context.log_path, context.clock)
+        self._record = run_record.RunRecorder(context.log_path, context.clock)
         self._watch = watching.Watch(self._current, self._restart, self._probe_runner())
         self._program.notify_address = self._watch.notify_address
         self._supervisor = self._create_supervisor(params, context)
         context.background(self._supervisor.run)
-        context.background(self._watch_drift)
+        context.background(self._watch_file_drift)
         if params.standby is not None:
-            instance = self._create_activity(mode_tracker.STOPPED)
-            await instance.inspect_data()
+            instance = self._create_mode_controller(mode_tracker.STOPPED)
+            await instance.detect_data_regression()
             context.background(instance.run)
             if not instance.enter_initial_mode():
                 return  # the program starts once the voters have chosen the active instance
@@ -135,13 +135,13 @@ class ProcessRole:
                 with anyio.CancelScope(shield=True):  # a reload must be completed or reverted
                     await self._reload(wanted, current)
         except OSError as error:
-            refusal = startup.write_refusal(error)
+            refusal = startup.write_failure_error(error)
             return role.Refused(refusal.code, refusal.detail)
         except role.RoleRefusedError as refusal:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
         if new.standby is not None and self._activity is None:
-            instance = self._create_activity(mode_tracker.ACTIVE)
+            instance = self._create_mode_controller(mode_tracker.ACTIVE)
             current.context.background(instance.run)
             if self._watch.machine.process is not None:
                 instance.on_spawned(self._watch.machine.process)
@@ -165,7 +165,7 @@ class ProcessRole:
         """Stop the program, and return once all of its processes have exited."""
         context, began_s = self._program.context, anyio.current_time()
         if self._activity is not None:
-            self._activity.stop_following()
+            self._activity.stop_following_grants()
         if self._supervisor is not None:
             had_process = self._supervisor.process is not None
             self._request_stop(context.stopping() or exits.STOP)
@@ -231,7 +231,7 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _create_activity(self, present: mode_tracker.InstanceMode) -> activity.ModeController:
+    def _create_mode_controller(self, present: mode_tracker.InstanceMode) -> activity.ModeController:
         context = self._program.context
         control = activity.ProgramControl(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
@@ -286,7 +286,7 @@ class ProcessRole:
         `RoleRefusedError` with the code `reload_not_taken`.
         """
         assert wanted.params.reload is not None or wanted.file_specs() == previous.file_specs()
-        wanted.share_files()
+        wanted.make_files_reachable()
         wanted.files.swap(wanted.file_specs())
         self._program = wanted  # it matches the files on disk
         if wanted.params.reload is None:
@@ -316,19 +316,19 @@ class ProcessRole:
         assert self._supervisor is not None
         self._supervisor.signal(process_params.signal_number(name))
 
-    async def _watch_drift(self) -> None:
+    async def _watch_file_drift(self) -> None:
         """Report or repair files that were modified on the server."""
         while True:
             await ticks.sleep_until_tick(DRIFT_INTERVAL_S)
             current = self._program
             drifted = current.files.changed_names(current.file_specs())
             if drifted and current.params.drift == "repair":
-                self._repair(current, drifted)
+                self._restore_modified_files(current, drifted)
             elif drifted != self._drifted:
                 self._drifted = drifted
                 current.context.changed()
 
-    def _repair(self, current: program.Program, drifted: tuple[str, ...]) -> None:
+    def _restore_modified_files(self, current: program.Program, drifted: tuple[str, ...]) -> None:
         name = current.context.role
         _LOG.warning("restoring files that were modified on the server", role=name, files=", ".join(drifted))
         try:
@@ -378,7 +378,7 @@ class ProcessRole:
         if self._desired is machine.DesiredState.STOPPED:
             raise OSError("the start of the program was cancelled")
         if self._activity is not None:
-            self._activity.check_data()
+            self._activity.check_data_before_start()
         self._tree.reset()
         self._record.begin()
         try:
@@ -448,7 +448,7 @@ class ProcessRole:
                 if self._activity is not None:
                     self._activity.on_spawned(process)
                 with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
-                    orphans.record(pathlib.Path(context.node_directory), context.role, process)
+                    orphans.record_main_process(pathlib.Path(context.node_directory), context.role, process)
                 if self._desired is machine.DesiredState.STOPPED:
                     self._tree.begin_stop(process)
                     return

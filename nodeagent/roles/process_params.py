@@ -71,7 +71,7 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
         if durations.seconds(self.timeout) > limits.LONG_STOP_S:
             raise ValueError(f"stop.timeout is too long: {self.timeout} (limit 1h)")
 
-    def check_short(self, parameter: str) -> None:
+    def check_timeout_for_failover(self, parameter: str) -> None:
         """Raise `ValueError` if the timeout is too long for a program that must stop before another takes over."""
         if durations.seconds(self.timeout) > limits.SHORT_STOP_S:
             raise ValueError(
@@ -351,9 +351,9 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                 raise ValueError(
                     f"invalid environment variable name {name!r}: a name must not be empty or contain '='"
                 )
-        self._check_newer()
+        self._validate_newer_params()
 
-    def _check_newer(self) -> None:
+    def _validate_newer_params(self) -> None:
         """Validate the parameters that were added after the first release, and raise `ValueError` if one is
         invalid. These parameters have stricter checks than the original ones.
         """
@@ -394,7 +394,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                     "set standby to the command that an instance runs while it is not active"
                 )
         if self.standby is not None:
-            self.stop.check_short("standby")
+            self.stop.check_timeout_for_failover("standby")
         least_s = durations.seconds(self.stop.timeout) + LEASE_ABOVE_STOP_S
         if self.lease is not None and 0 < durations.seconds(self.lease) < least_s:
             raise ValueError(
@@ -488,7 +488,7 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
 
 def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     """Return warnings for words in braces that look like misspelled placeholders."""
-    if not placeholders.find_unknown(text for _path, text in (*_arguments(params), *_templates(params))):
+    if not placeholders.find_unknown(text for _path, text in (*_arguments(params), *_file_templates(params))):
         return ()
     candidates = [
         (path, placeholder, placeholders.suggest(placeholder), "")
@@ -502,7 +502,7 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
             placeholders.suggest_for_typo(placeholder),
             " If the braces are part of the file's content, set `placeholders: false`",
         )
-        for path, text in _templates(params)
+        for path, text in _file_templates(params)
         for placeholder in placeholders.find_unknown((text,))
     ]
     return tuple(
@@ -529,7 +529,7 @@ def _arguments(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
             yield from (((name, "exec", index), word) for index, word in enumerate(probe.exec))
 
 
-def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
+def _file_templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
     """Yield `(parameter path, text)` for each of the program's files, except for files with `placeholders: false`."""
     for name, file in params.files.items():
         if isinstance(file, str):

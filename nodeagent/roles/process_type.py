@@ -22,14 +22,14 @@ def _check(params: role.Params) -> tuple[str, ...]:
     return executables.problems(params)
 
 
-async def _rehearse(params: role.Params, context: role.Context) -> str:
+async def _dry_run_program(params: role.Params, context: role.Context) -> str:
     from nodeagent.roles.programs import file_check  # noqa: PLC0415 as above
 
     assert isinstance(params, process_params.ProcessParams)
     return await file_check.dry_run(params, context)
 
 
-def _program(params: role.Params, context: role.Context) -> effects.Command:
+def _program_command(params: role.Params, context: role.Context) -> effects.Command:
     from nodeagent.roles.programs import program  # noqa: PLC0415 as above
 
     assert isinstance(params, process_params.ProcessParams)
@@ -49,8 +49,8 @@ TYPE = role.RoleType(
     patience_s=process_params.ready_timeout_s,
     doubts=process_params.find_warnings,
     newer=process_params.unsupported_params,
-    rehearse=_rehearse,
+    rehearse=_dry_run_program,
     cancellable=True,
     takes_secrets=True,
-    program=_program,
+    program=_program_command,
 )

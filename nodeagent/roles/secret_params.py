@@ -40,7 +40,7 @@ def inserted_keys(text: str) -> frozenset[str]:
     )
 
 
-def encodings(value: bytes) -> dict[str, str]:
+def placeholder_values(value: bytes) -> dict[str, str]:
     """Return the text that each placeholder inserts for a secret's value, by the kind of placeholder."""
     text = value.decode(errors="surrogateescape")
     return {

@@ -56,8 +56,8 @@ _OUTWARD = (
     hop.Validate,
     hop.LogEntry,
     requests.Answered,
-    events.Renew,
-    events.DecisionsReceived,
+    events.RenewCertificate,
+    events.FailoverDecisionsReceived,
     events.AskPeers,
     events.AskPartners,
 )
@@ -98,7 +98,7 @@ class Shell:
             content, shelf, me.cluster, check, floor=floor, own=me.server_id
         )
         self.verifier.patient = True
-        self.verifier.enable_prefetch(lambda: self._state is objects.AdmissionState.PLACED)
+        self.verifier.enable_prefetch(lambda: self._admission_state is objects.AdmissionState.PLACED)
         self.revisions = running_set.RevisionTrackers(me.server_id, self.verifier, floor)
         self.running = self.revisions.default
         """The revision of the application `default`, which governs everything that is not a role."""
@@ -203,24 +203,26 @@ class Shell:
         self._now = now
         outputs: list[Output] = []
         if isinstance(event, events.NodeInput):
-            outputs += self._node_input(event, now)
+            outputs += self._handle_worker_event(event, now)
         else:
-            outputs += self._hop_input(event, now)
-            if not outputs and self._is_beat_of_child(event):
+            outputs += self._handle_connection_event(event, now)
+            if not outputs and self._is_child_heartbeat(event):
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
         if self.revisions.is_due(now):
             outputs += self._on_content_changed(now)
-        if sum(one.deferral.poll_clock_due(now) for one in self.revisions.by_name.values()):
+        if sum(one.deferral.take_due_clock_reading(now) for one in self.revisions.by_name.values()):
             outputs.append(events.ReadClock())
-        if _is_routine(event, outputs):
-            if self._is_at_rest and (isinstance(event, hop.FrameReceived) or events.ReadClock() in outputs):
+        if _has_only_routine_outputs(event, outputs):
+            if self._is_ready_and_idle and (
+                isinstance(event, hop.FrameReceived) or events.ReadClock() in outputs
+            ):
                 return tuple(outputs)  # the time follows at once, and a tick within a heartbeat
         elif outputs or not (isinstance(event, hop.FrameReceived) and isinstance(event.frame, messages.Ack)):
-            outputs += self._report_ack()  # accepted is reported before any process changes
+            outputs += self._send_ack_if_changed()  # accepted is reported before any process changes
         outputs += self._reconcile(now)
         if self.observers:
             outputs.append(events.StateChanged())
-        return (*outputs, *self._report_ack())
+        return (*outputs, *self._send_ack_if_changed())
 
     def set_boot(self, boot: int) -> tuple[Output, ...]:
         """Switch to the increased boot counter `boot`, and resend the server's acknowledgement so that the parent
@@ -229,14 +231,14 @@ class Shell:
         self.subscriber.boot = boot
         self._epoch = names.Epoch(boot, self._epoch.seq)
         self._reported = None
-        return self._report_ack()
+        return self._send_ack_if_changed()
 
     def set_certificate_info(self, papers: status.CertificateInfo, now: float) -> tuple[Output, ...]:
         """Record the details of the server's current certificate, such as its expiry. If the server's
         acknowledgement changes as a result, send the new acknowledgement to the parent.
         """
         self._papers, self._now = papers, now
-        return self._report_ack()
+        return self._send_ack_if_changed()
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect to the parent after a certificate renewal; see `Subscriber.redial`."""
@@ -246,7 +248,7 @@ class Shell:
         """Handle a revision that was imported from a bundle file. `outputs` are the result of verifying the bundle
         with the `verifier` state machine.
         """
-        return (*self._route_outputs(outputs, now), *self._report_ack())
+        return (*self._route_outputs(outputs, now), *self._send_ack_if_changed())
 
     def accept_objects(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
         """Verify and store the signed objects in a response from the coordinator, such as a membership record. The
@@ -274,7 +276,7 @@ class Shell:
         )
 
     @property
-    def _state(self) -> objects.AdmissionState | None:
+    def _admission_state(self) -> objects.AdmissionState | None:
         own = self.admission
         return None if own is None else own.state
 
@@ -293,7 +295,7 @@ class Shell:
         side = self.below if self.below.is_child_link(link) else self.peers
         return tuple(self._route_outputs(side.drained(link, now), now))
 
-    def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
+    def _handle_connection_event(self, event: hop.Input, now: float) -> list[Output]:
         match event:
             case hop.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
                 return self._route_outputs(self.router.on_frame(link, ask, now), now)
@@ -315,13 +317,13 @@ class Shell:
             case _:
                 return self._route_outputs(self.subscriber.handle(event, now), now)
 
-    def _is_beat_of_child(self, event: hop.Input) -> bool:
+    def _is_child_heartbeat(self, event: hop.Input) -> bool:
         if not isinstance(event, hop.FrameReceived) or not isinstance(event.frame, messages.Heartbeat):
             return False
         return self._link_owner(event.link) is not self.subscriber
 
     @property
-    def _is_at_rest(self) -> bool:
+    def _is_ready_and_idle(self) -> bool:
         """Whether the server is ready, and waits for nothing but its window."""
         reported = self._reported
         return (
@@ -340,7 +342,7 @@ class Shell:
         outputs: list[Output] = []
         for output in inner:
             if isinstance(output, hop.Store):
-                outputs += (*self._save_running(), output)
+                outputs += (*self._save_running_revision(), output)
             elif isinstance(output, requests.Answered) and output.id < 0:
                 outputs += self._route_outputs(self._scheduler.on_response(output, now), now)
             elif isinstance(output, _OUTWARD):
@@ -348,14 +350,14 @@ class Shell:
             elif isinstance(output, requests.RequestReceived):
                 outputs += self._handle_request(output, now)
             elif isinstance(output, events.NodeInput):
-                outputs += self._node_input(output, now)
+                outputs += self._handle_worker_event(output, now)
             else:
                 outputs += self._handle_internal(output, now)
         return outputs
 
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
-            case object_verifier.ContentStored() | scheduler.Reconsider():
+            case object_verifier.ContentStored() | scheduler.ChooseRevisionAgain():
                 return self._on_content_changed(now)
             case object_verifier.Refused(version, digest, refusal):
                 self._refused = (version, digest, refusal)
@@ -387,7 +389,7 @@ class Shell:
         self.workers.trust = self.content.trust.raw
         own = self.admission
         timer_starts = self.revisions.choose(own, now)
-        outputs: list[Output] = [*self._save_running(), events.ContentChanged()]
+        outputs: list[Output] = [*self._save_running_revision(), events.ContentChanged()]
         outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []
         expanded = self.expanded
         self._plan_workers(own)
@@ -410,15 +412,15 @@ class Shell:
             timezone = placement.timezone(own, revisions.documents.site_excerpt(one.content.digest, own))
             self.workers.set_revision(one.content.version, one.content.digest, timezone, name)
 
-    def _save_running(self) -> list[Output]:
+    def _save_running_revision(self) -> list[Output]:
         record = self.revisions.record_to_save()
-        return [] if record is None else [events.SaveRunning(record)]
+        return [] if record is None else [events.SaveRunningRevision(record)]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 
-    def _node_input(self, event: events.NodeInput, now: float) -> list[Output]:
+    def _handle_worker_event(self, event: events.NodeInput, now: float) -> list[Output]:
         match event:
-            case events.Begin():
+            case events.AdoptionFinished():
                 self.workers.began = True
                 return self._on_content_changed(now)
             case events.Retry():
@@ -427,17 +429,17 @@ class Shell:
                 self._downloads = event
                 return []
             case _ if isinstance(event, events.RestartInput):
-                return self._restart_input(event, now)
-            case events.Wake(name):
+                return self._handle_restart_event(event, now)
+            case events.WakeDormantWorker(name):
                 self.nodes[name].dormancy.end()
-                return list(self._report_ack())
+                return list(self._send_ack_if_changed())
             case events.StopNodes():
                 self.workers.stop()
                 return []
             case events.SuspendNodes():
                 self.workers.set_suspended(on=True)
                 return []
-            case events.Refresh(everything):
+            case events.RestartOutdatedWorkers(everything):
                 self.workers.refresh.begin(self.nodes, everything=everything)
                 return []
             case events.RestartNodes(node_names):
@@ -446,9 +448,9 @@ class Shell:
             case _:
                 return list(self.workers.handle_event(event, now))
 
-    def _restart_input(self, event: events.RestartInput, now: float) -> list[Output]:
+    def _handle_restart_event(self, event: events.RestartInput, now: float) -> list[Output]:
         match event:
-            case events.StockChanged():
+            case events.StoredItemsChanged():
                 return self._route_outputs(self._scheduler.on_stock_changed(event), now)
             case events.PeersResponded():
                 return self._route_outputs(self._scheduler.on_peer_reports(event, now), now)
@@ -458,11 +460,13 @@ class Shell:
                 if application in self.revisions.by_name:
                     self.revisions.tracker_for(application).adopt(revision, is_guess=has_timed_out)
                 return self._on_content_changed(now)
-            case events.Upgrading():
+            case events.UpgradeProgressChanged():
                 return []  # only the ack changes
             case events.WallClock():
                 outputs = self._route_outputs(self._scheduler.check_contact(now), now)
-                checked = self._scheduler.check_time(event, now, self._build_ack(), self.role_acks)
+                checked = self._scheduler.check_restart_conditions(
+                    event, now, self._build_ack(), self.role_acks
+                )
                 return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:
@@ -490,7 +494,7 @@ class Shell:
         step, revisions = self.workers.converge(now), self.revisions.by_name
         proceeding = (
             revisions.keys() if step.settled else step.proceeding
-        ) - self.workers.assessing_applications
+        ) - self.workers.applications_on_hold
         offers = self._workers.publish(
             {name: one.content for name, one in revisions.items() if name in proceeding}, self._copy_turns
         )
@@ -514,9 +518,9 @@ class Shell:
             case operations.RAISE_BOOT.name:
                 return self._respond(request, b"", now) + self._handle_raise_boot(request.data)
             case operations.REJECT_COPY.name:
-                return self._handle_reject_copy(request, now)
+                return self._handle_duplicate_rejection(request, now)
             case operations.OPEN_WINDOW.name:
-                revision = self._scheduler.open_window(self.content.version.generation)
+                revision = self._scheduler.override_window(self.content.version.generation)
                 response = operations.OPEN_WINDOW.encode_response(revision)
                 return self._respond(request, response, now) + self._on_content_changed(now)
             case _:
@@ -525,7 +529,7 @@ class Shell:
     def _respond(self, request: requests.RequestReceived, data: bytes, now: float) -> list[Output]:
         return self._route_outputs(self.router.respond(request, data=data), now)
 
-    def _handle_reject_copy(self, request: requests.RequestReceived, now: float) -> list[Output]:
+    def _handle_duplicate_rejection(self, request: requests.RequestReceived, now: float) -> list[Output]:
         """Yield to the original. The request names the copy's boot, because a relay may have changed its child."""
         claim = self.me.claim()
         if claim is None or request.data != claim.boot.encode():
@@ -549,7 +553,7 @@ class Shell:
         increase is limited, so that a malicious parent cannot exhaust the counter.
         """
         known = min(known, self._epoch.boot + limits.BOOTS_AT_ONCE)
-        return [events.RaiseBoot(known)] if known < limits.BOOTS else []
+        return [events.RaiseBootCounter(known)] if known < limits.BOOTS else []
 
     def status(self, now: float) -> server_status.Status:
         """Return the status of this server."""
@@ -583,7 +587,9 @@ class Shell:
 
     def _build_ack(self) -> messages.AckState:
         # Only placed servers receive the coordinator's heartbeats.
-        hears_beats = self._state is objects.AdmissionState.PLACED and self.subscriber.link is not None
+        hears_beats = (
+            self._admission_state is objects.AdmissionState.PLACED and self.subscriber.link is not None
+        )
         is_stale = hears_beats and self.subscriber.stale_since(self._now) is not None
         server = server_ack.ServerFacts(
             is_placed=self.is_placed,
@@ -596,11 +602,11 @@ class Shell:
         )
         return server_ack.build(self.revisions, self.nodes, server)
 
-    def _report_ack(self) -> tuple[Output, ...]:
+    def _send_ack_if_changed(self) -> tuple[Output, ...]:
         """Send the server's ack to the parent as soon as it changes."""
-        is_unassigned = self._state is objects.AdmissionState.PARKED
+        is_unassigned = self._admission_state is objects.AdmissionState.PARKED
         has_nothing = self.revisions.is_looking_up or (self.content.target is None and not is_unassigned)
-        if self._ack_due is not None and (self._now >= self._ack_due or self._workers.have_responded):
+        if self._ack_due is not None and (self._now >= self._ack_due or self._workers.have_all_workers_acked):
             self._ack_due = None
         if not self.workers.began or has_nothing or self._ack_due is not None:
             return ()
@@ -624,13 +630,15 @@ class Shell:
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
 
 
-def _is_routine(event: Input, outputs: list[Output]) -> bool:
+def _has_only_routine_outputs(event: Input, outputs: list[Output]) -> bool:
     """Return whether `event` has led only to heartbeats, or to work whose result arrives as another input."""
     is_request = isinstance(event, hop.FrameReceived) and isinstance(
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
     return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
-        isinstance(one, events.DecisionsReceived | events.ReadClock | requests.RequestReceived | hop.Store)
+        isinstance(
+            one, events.FailoverDecisionsReceived | events.ReadClock | requests.RequestReceived | hop.Store
+        )
         or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
         for one in outputs
     )

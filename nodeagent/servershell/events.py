@@ -40,7 +40,7 @@ class NodeExited(msgspec.Struct, frozen=True):
     exit: effects.Exit
 
 
-class Begin(msgspec.Struct, frozen=True):
+class AdoptionFinished(msgspec.Struct, frozen=True):
     """An input that reports that the server agent has adopted the running worker processes, and can now apply the
     stored configuration.
     """
@@ -60,7 +60,7 @@ class SuspendNodes(msgspec.Struct, frozen=True):
     """
 
 
-class Refresh(msgspec.Struct, frozen=True):
+class RestartOutdatedWorkers(msgspec.Struct, frozen=True):
     """Restart the worker processes that run another version than the agent. Worker processes that run users'
     roles are included only if `everything` is set.
     """
@@ -74,19 +74,19 @@ class RestartNodes(msgspec.Struct, frozen=True):
     nodes: tuple[names.NodeName, ...]
 
 
-class Idle(msgspec.Struct, frozen=True):
+class JobsIdle(msgspec.Struct, frozen=True):
     """The jobs of a worker process have nothing to do, so the process may exit."""
 
     name: names.NodeName
 
 
-class Due(msgspec.Struct, frozen=True):
+class JobDue(msgspec.Struct, frozen=True):
     """A job of a dormant worker process has a run to start."""
 
     name: names.NodeName
 
 
-class Wake(msgspec.Struct, frozen=True):
+class WakeDormantWorker(msgspec.Struct, frozen=True):
     """A request to start the roles of a dormant worker process from scratch."""
 
     name: names.NodeName
@@ -110,14 +110,14 @@ class Downloads(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, Download]
 
 
-class StockChanged(msgspec.Struct, frozen=True):
+class StoredItemsChanged(msgspec.Struct, frozen=True):
     """Which of the needed artifacts or releases (by digest) or secrets (by pin) are stored on this server."""
 
     kind: Literal["artifacts", "secrets", "releases"]
     items: frozenset[str]
 
 
-class Upgrading(msgspec.Struct, frozen=True):
+class UpgradeProgressChanged(msgspec.Struct, frozen=True):
     """An input that reports that `Shell.upgrade` has changed."""
 
 
@@ -170,23 +170,30 @@ class ReplaceNode(msgspec.Struct, frozen=True):
     name: names.NodeName
 
 
-RestartInput = StockChanged | Upgrading | PeersResponded | PartnersResponded | SiteLookedUp | WallClock
+RestartInput = (
+    StoredItemsChanged
+    | UpgradeProgressChanged
+    | PeersResponded
+    | PartnersResponded
+    | SiteLookedUp
+    | WallClock
+)
 NodeInput = (
     NodeAdopted
     | NodeStarted
     | NodeNotStarted
     | NodeExited
-    | Begin
+    | AdoptionFinished
     | Retry
     | StopNodes
     | SuspendNodes
-    | Refresh
+    | RestartOutdatedWorkers
     | RestartNodes
     | ChangeAssessed
     | ReplaceNode
-    | Idle
-    | Due
-    | Wake
+    | JobsIdle
+    | JobDue
+    | WakeDormantWorker
     | Downloads
     | RestartInput
 )
@@ -230,7 +237,7 @@ class NodeGone(msgspec.Struct, frozen=True):
     name: names.NodeName
 
 
-class RaiseBoot(msgspec.Struct, frozen=True):
+class RaiseBootCounter(msgspec.Struct, frozen=True):
     """An output that tells the caller to increase the server's boot counter above `known`, store it durably, and
     call `Shell.set_boot` with the new value.
     """
@@ -267,7 +274,7 @@ class AskPartners(msgspec.Struct, frozen=True):
     application: str = applications.DEFAULT
 
 
-class SaveRunning(msgspec.Struct, frozen=True):
+class SaveRunningRevision(msgspec.Struct, frozen=True):
     """An output that tells the caller to record on disk which revision the server runs. The caller must finish this
     write before it carries out any later output.
     """
@@ -275,7 +282,7 @@ class SaveRunning(msgspec.Struct, frozen=True):
     kept: effective.KeptRevision
 
 
-class Renew(msgspec.Struct, frozen=True):
+class RenewCertificate(msgspec.Struct, frozen=True):
     """Tells the caller that a local program has requested a new certificate. If `new_key` is set, the key is
     replaced too.
     """
@@ -283,7 +290,7 @@ class Renew(msgspec.Struct, frozen=True):
     new_key: bool
 
 
-class DecisionsReceived(msgspec.Struct, frozen=True):
+class FailoverDecisionsReceived(msgspec.Struct, frozen=True):
     """An output with the coordinator's decision on which program instances are active. The signature has already
     been verified. The caller must apply the decision, and respond to request `id` on the connection `link`.
     """
@@ -304,13 +311,13 @@ NodeOutput = (
     | AssessChange
     | SignalNode
     | NodeGone
-    | RaiseBoot
+    | RaiseBootCounter
     | UnconfirmedStarted
-    | Renew
-    | DecisionsReceived
+    | RenewCertificate
+    | FailoverDecisionsReceived
     | AllStopped
     | ReadClock
     | AskPeers
     | AskPartners
-    | SaveRunning
+    | SaveRunningRevision
 )

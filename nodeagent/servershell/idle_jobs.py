@@ -49,23 +49,23 @@ class IdleJobs:
         before: dict[names.NodeName, object] = {}
 
         def has_work() -> bool:
-            return bool(before) or any(map(self._is_candidate, self._shell.nodes.values()))
+            return bool(before) or any(map(self._may_go_dormant, self._shell.nodes.values()))
 
         async with anyio.create_task_group() as tasks:
             while True:
                 await ticks.poll_until(has_work, POLL_INTERVAL_S)
                 idle = {}
-                for item in tuple(filter(self._is_candidate, self._shell.nodes.values())):
-                    activity = await anyio.to_thread.run_sync(self._last_runs, self._folders(item))
+                for item in tuple(filter(self._may_go_dormant, self._shell.nodes.values())):
+                    activity = await anyio.to_thread.run_sync(self._idle_run_fingerprint, self._folders(item))
                     if activity is None:
                         continue
                     idle[item.name] = state = (item.process.process, item.planned, activity)
                     if before.get(item.name) == state:
                         self._attended.add(item.name)
-                        tasks.start_soon(self._stand_in, item)
+                        tasks.start_soon(self._cover_for_dormant_worker, item)
                 before = dict(idle)
 
-    def _is_candidate(self, item: node.Node) -> bool:
+    def _may_go_dormant(self, item: node.Node) -> bool:
         """A process stays while its revision is unconfirmed, because it stores its parameters at the confirmation."""
         target = self._shell.content_of(item.name).target
         is_confirmed = target is not None and target.content.unconfirmed is None
@@ -77,35 +77,35 @@ class IdleJobs:
         roles = () if item.planned is None else item.planned.roles
         return [job_folder.Folder(self._directory, placed.identity) for placed in roles]
 
-    def _last_runs(self, folders: Sequence[job_folder.Folder]) -> object | None:
+    def _idle_run_fingerprint(self, folders: Sequence[job_folder.Folder]) -> object | None:
         """Return a value that changes with every run, or None if one of the jobs is not idle."""
         until = self._clock.wall() + PAUSE_S
         if not all(folder.is_idle_until(until) for folder in folders):
             return None
         return [folder.record().status.runs[-1:] for folder in folders]
 
-    async def _stand_in(self, item: node.Node) -> None:
+    async def _cover_for_dormant_worker(self, item: node.Node) -> None:
         """Take the place of a worker process, from before its exit until its successor has started the roles."""
         folders, state = self._folders(item), item.dormancy
         try:
             with contextlib.ExitStack() as stack:
                 pipes = [stack.enter_context(folder.listen()) for folder in folders]
                 if self._shell.nodes.get(item.name) is item:
-                    self._feed(events.Idle(item.name))
+                    self._feed(events.JobsIdle(item.name))
                 while state.is_leaving:  # noqa: ASYNC110 the state machine has no way to signal
                     await anyio.sleep(POLL_S)
-                await self._until_due(item, folders, pipes)
-                self._feed(events.Due(item.name))
+                await self._wait_until_run_due(item, folders, pipes)
+                self._feed(events.JobDue(item.name))
                 with anyio.move_on_after(limits.READY_TIMEOUT_S):
                     while item.planned is not None and _is_starting(item):  # noqa: ASYNC110 as above
                         await anyio.sleep(POLL_S)
         except OSError as error:
             _LOG.warning("cannot watch an idle job", node=item.name, reason=redaction.reason(error))
-            self._feed(events.Due(item.name))
+            self._feed(events.JobDue(item.name))
         finally:
             self._attended.discard(item.name)
 
-    async def _until_due(
+    async def _wait_until_run_due(
         self, item: node.Node, folders: Sequence[job_folder.Folder], pipes: Sequence[int]
     ) -> None:
         """Return when a run is requested or almost due, when the clock was set back, or when the dormancy has ended."""

@@ -16,7 +16,7 @@ from nodeagent.servershell.restarts import rotation, running
 from nodeagent.servershell.workers import node as worker
 
 
-class OwnReport:
+class PeerInfoProvider:
     """Implements `peer_replicas.Agent` for the server agent."""
 
     def __init__(self, machine: core.Shell) -> None:

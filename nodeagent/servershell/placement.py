@@ -21,7 +21,9 @@ def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None
     return topology.placement_of(expanded.document, own.name) is not None
 
 
-def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) -> tuple[topology.Node, ...]:
+def desired_workers(
+    own: objects.Admission | None, expanded: expansion.Expanded | None
+) -> tuple[topology.Node, ...]:
     """Return the worker processes that the document wants on this server."""
     if own is None or expanded is None or not is_placed(own, expanded):
         return ()

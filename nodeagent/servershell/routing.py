@@ -14,13 +14,13 @@ from coordinator.propagation.protocol import messages, orders
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_refresh, node_set, replacement
 
-Output = requests.Output | events.NodeInput | events.Renew | events.DecisionsReceived
+Output = requests.Output | events.NodeInput | events.RenewCertificate | events.FailoverDecisionsReceived
 
 _NODE_INPUTS: dict[object, events.NodeInput] = {
     operations.STOP: events.StopNodes(),
     operations.REST: events.SuspendNodes(),
-    operations.REFRESH: events.Refresh(everything=False),
-    operations.REFRESH_ALL: events.Refresh(everything=True),
+    operations.REFRESH: events.RestartOutdatedWorkers(everything=False),
+    operations.REFRESH_ALL: events.RestartOutdatedWorkers(everything=True),
     operations.RETRY: events.Retry(),
 }
 """The requests from local programs that change the worker processes."""
@@ -82,13 +82,17 @@ class Router:
             return [*self.respond(request), _NODE_INPUTS[operation]]
         match operation:
             case operations.RENEW_NOW:
-                return [*self.respond(request), events.Renew(new_key=request.data == b"new key")]
+                return [*self.respond(request), events.RenewCertificate(new_key=request.data == b"new key")]
             case operations.RESTART | operations.ACTIVITY:
-                return self._route_order(request, now, is_local=sender is operations.SenderKind.LOCAL)
+                return self._route_restart_or_failover(
+                    request, now, is_local=sender is operations.SenderKind.LOCAL
+                )
             case _:
                 return [request]
 
-    def _route_order(self, request: requests.RequestReceived, now: float, *, is_local: bool) -> list[Output]:
+    def _route_restart_or_failover(
+        self, request: requests.RequestReceived, now: float, *, is_local: bool
+    ) -> list[Output]:
         """Route one of two messages: a request to restart a role, or the coordinator's decision on which instances
         are active.
 
@@ -99,7 +103,7 @@ class Router:
         try:
             if request.verb == operations.ACTIVITY.name:
                 return [
-                    events.DecisionsReceived(
+                    events.FailoverDecisionsReceived(
                         request.link, request.id, self.decode_request(operations.ACTIVITY, data)
                     )
                 ]
@@ -112,11 +116,11 @@ class Router:
             return self.respond(request, refused.code)
         worker = next((worker for worker in self._workers.nodes.values() if role in worker.roles), None)
         if worker is not None and worker.link is None and worker.dormancy.stand_in is not None:
-            return [events.Wake(worker.name), *self.respond(request)]
+            return [events.WakeDormantWorker(worker.name), *self.respond(request)]
         if worker is None or worker.link is None or worker.is_being_replaced:
             return self.respond(request, requests.NO_NODE)
         is_outdated = worker.adopted and node_refresh.is_outdated(worker)
-        if is_outdated and worker.planned and replacement.replaces_restart(worker.planned):
+        if is_outdated and worker.planned and replacement.can_substitute_for_restart(worker.planned):
             return [events.ReplaceNode(worker.name), *self.respond(request)]
         return self._forward(request, worker.link, role.encode(), now)
 

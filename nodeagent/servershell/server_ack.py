@@ -39,7 +39,7 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
 def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts) -> messages.AckState:
     """Return the server's ack, without its epoch."""
     if len(revisions.by_name) == 1:
-        verdicts = {applications.DEFAULT: _verdict(revisions.default, nodes, server)}
+        verdicts = {applications.DEFAULT: _application_ack_content(revisions.default, nodes, server)}
     else:
         verdicts = _of_applications(revisions, nodes, server)
     default = msgspec.structs.replace(
@@ -63,19 +63,23 @@ def _of_applications(
         own.get(item.application, own[applications.DEFAULT])[name] = item
     if not server.is_placed and any(one.process.state is not machine.State.STOPPED for one in nodes.values()):
         server = msgspec.structs.replace(server, is_placed=True)  # no application may report `released` yet
-    verdicts = {name: _verdict(one, own[name], server) for name, one in revisions.by_name.items()}
+    verdicts = {
+        name: _application_ack_content(one, own[name], server) for name, one in revisions.by_name.items()
+    }
     if not any(verdict.roles for verdict in verdicts.values()):
         return verdicts
     # If an ack lists one role, the roles that it does not list count as ready.
     return {name: acks.with_starting_roles(verdict, own[name]) for name, verdict in verdicts.items()}
 
 
-def _verdict(revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts) -> acks.AckContent:
+def _application_ack_content(
+    revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts
+) -> acks.AckContent:
     content, refused = revision.content, server.refused or revision.refused
     if refused is not None:
         return _with_notes(acks.rejection_ack(*refused), revision, server)
     if content.target is None:
-        return _with_notes(acks.without_document(revision.lost_message), revision, server)
+        return _with_notes(acks.without_document(revision.lost_document_message), revision, server)
     verdict = acks.roll_up(content.version, content.digest, nodes, placed=server.is_placed)
     roles = {role for item in nodes.values() for role in item.roles} if server.downloads else ()
     verdict = acks.with_downloads(
@@ -95,7 +99,7 @@ def _with_notes(
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:
         code, detail = (
             messages.SITE_REVISION_UNKNOWN,
-            joining.describe_guess(revision.content.version.revision),
+            joining.unverified_start_warning(revision.content.version.revision),
         )
     own_code = code
     if revert_reason := revision.revert_message:

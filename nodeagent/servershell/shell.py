@@ -161,13 +161,13 @@ class ServerShell:
         content, bodies, floor = load(place, self._cache)
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
         boot = self._cache.increment_boot_counter()
-        self.machine = core.Shell(self._me(), content, bodies, boot, place.joined, floor)
+        self.machine = core.Shell(self._subscriber_identity(), content, bodies, boot, place.joined, floor)
         self._restore_running_revision()
         self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
-        self._timed = timed.Timed(self.machine)
+        self._timed = timed.TimedAgent(self.machine)
         self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
-        self._releases = releases.Releases(place.layout, self.machine, needs, env, self.driver.feed)
+        self._releases = releases.ArtifactDownloader(place.layout, self.machine, needs, env, self.driver.feed)
         self._upgrader = (
             None
             if place.versions is None
@@ -176,13 +176,13 @@ class ServerShell:
             )
         )
         self._node_boots = boot * _BOOTS_PER_START
-        self._keys = local_keys.LocalKeys(place.layout, self.machine, env)
+        self._keys = local_keys.PublishedKeysReplica(place.layout, self.machine, env)
         self._writes = local_writes.LocalWrites(place.layout, self.machine, env)
-        self._services = on_demand.Services(self.machine, env, lambda: self._tasks)
+        self._services = on_demand.LazyServiceDirectory(self.machine, env, lambda: self._tasks)
         self._window = view_socket.LocalViewServer(
             self._local_view, self._keys, self._writes, self._services.watch
         )
-        self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
+        self._programs = programs.ProgramRequests(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.ExecPolicyReader(self.machine)
         self._exec = exec_requests.ExecRequests(
@@ -204,7 +204,7 @@ class ServerShell:
         self._secrets = secret_sync.SecretSync(
             place.layout, env, self.machine, needs, self._bundle.ask, self.driver.feed
         )
-        self._site_revision = site_revision.SiteRevision(
+        self._site_revision = site_revision.SiteRevisionLookup(
             env, self.machine, book, self._upward.ask, self.driver.feed
         )
         self._failover = failover.Failover(place.layout, self.machine, env, boot)
@@ -224,14 +224,14 @@ class ServerShell:
         replicas = peer_replicas.Listener(
             place.ground.own,
             lambda: self.machine.subscriber.ack,
-            own_report.OwnReport(self.machine),
+            own_report.PeerInfoProvider(self.machine),
             self._services.serve_peer,
         )
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
         )
 
-    def _me(self) -> subscriber.Me:
+    def _subscriber_identity(self) -> subscriber.Me:
         identity, kind = self._env.identity, messages.ChildKind.SHELL
         return subscriber.Me(identity.cluster, kind, "", identity.server_id, lambda: self._probation.claim)
 
@@ -241,7 +241,7 @@ class ServerShell:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._cache.running_revision()) is not None:
             self.machine.revisions.restore(running_record, self._cache.body)
-        self.machine.revisions.note_start()
+        self.machine.revisions.mark_restore_complete()
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Run the server agent until a stop request has stopped all worker processes, or until the task is
@@ -255,14 +255,14 @@ class ServerShell:
         try:
             async with anyio.create_task_group() as tasks:
                 self._tasks = tasks
-                stale_directories = self._adopt()
+                stale_directories = self._adopt_running_workers()
                 self.driver.start()
                 for directory in (
                     stale_directories
                 ):  # before anything starts: these programs may run elsewhere by this time
                     await self._stop_leftovers(directory)
-                self.driver.feed(events.Begin())
-                self._start_keys(tasks)
+                self.driver.feed(events.AdoptionFinished())
+                self._start_key_tasks(tasks)
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
@@ -273,12 +273,12 @@ class ServerShell:
                 tasks.start_soon(self._bundle.bundle_forwarder.run)
                 tasks.start_soon(self._releases.run)
                 tasks.start_soon(self._store_orders.supervise)
-                tasks.start_soon(self._watch_driver)
+                tasks.start_soon(self._raise_on_driver_failure)
                 tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
                 tasks.start_soon(self._upgrade)
                 tasks.start_soon(idle.run)
-                tasks.start_soon(self._keep_time)
+                tasks.start_soon(self._maintain_persistent_clock)
                 if self._env.forks is not None:
                     tasks.start_soon(self._env.forks.close_when_idle)
                 ready()
@@ -300,20 +300,20 @@ class ServerShell:
             node_folder.create_downgrade_links, self._layout.nodes, self._layout.state
         )
 
-    async def _keep_time(self) -> None:
+    async def _maintain_persistent_clock(self) -> None:
         while True:
-            self._observe_time()
+            self._observe_coordinator_time()
             if not self._clock.is_stored:
                 await anyio.to_thread.run_sync(self._clock.store)
             await ticks.sleep_until_tick(limits.FRESH_S if self._clock.is_compared else limits.HEARTBEAT_S)
 
-    def _observe_time(self) -> None:
+    def _observe_coordinator_time(self) -> None:
         freshness, now = self.machine.subscriber.freshness, self._clock.monotonic()
         coordinator_wall = freshness.coordinator_time(now)
         is_current = coordinator_wall and freshness.is_live and not freshness.is_coordinator_silent(now)
         self._clock.observe(coordinator_wall, current_since=freshness.received if is_current else None)
 
-    def _start_keys(self, tasks: anyio.abc.TaskGroup) -> None:
+    def _start_key_tasks(self, tasks: anyio.abc.TaskGroup) -> None:
         tasks.start_soon(self._keys.run)
         tasks.start_soon(self._writes.run)
         tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket))
@@ -372,7 +372,7 @@ class ServerShell:
             content = msgspec.structs.replace(content, troubles=result)
         return content
 
-    async def _assess(self, change: events.AssessChange) -> None:
+    async def _assess_restart_need(self, change: events.AssessChange) -> None:
         content, server = self.machine.content_of(change.planned.name), change.planned.roles[0].server
         assert server is not None
         is_second = (
@@ -382,17 +382,17 @@ class ServerShell:
         restarts = await restart_check.restarts_all_programs(stage, change.running, change.planned)
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
 
-    async def _import(self, _request: None) -> bytes:
+    async def _import_bundle_file(self, _request: None) -> bytes:
         code, answer = await self._bundle.bundle_forwarder.adopt()
         if code:
             raise operations.RejectedError(code, answer.decode())
         return answer
 
-    async def _trace(self, request: stopwatch.TraceRequest) -> stopwatch.Timings:
+    async def _revision_timings(self, request: stopwatch.TraceRequest) -> stopwatch.Timings:
         """Report how long this server took to store a revision and to make its roles ready."""
         return self._timed.watch.answer(request)
 
-    async def _counts(self, _request: None) -> measurements.ServerMetrics:
+    async def _aggregatable_metrics(self, _request: None) -> measurements.ServerMetrics:
         """Report the restart counts and the certificate expiry, which the coordinator aggregates over all servers."""
         histories = await self._programs.histories()
         return own_metrics.counts(self.machine.status(self._env.ground.clock.monotonic()), histories)
@@ -429,12 +429,12 @@ class ServerShell:
         return dict(
             (
                 _bind_handler(operations.CHECK, self._check_prepared),
-                _bind_handler(operations.TRACE, self._trace),
+                _bind_handler(operations.TRACE, self._revision_timings),
                 _bind_handler(operations.PORTS, port_check.check),
                 _bind_handler(operations.METRICS, self._metrics),
                 _bind_handler(operations.MACHINE, self._machine_facts),
                 _bind_handler(operations.SERVICES, self._services.report),
-                _bind_handler(operations.COUNTS, self._counts),
+                _bind_handler(operations.COUNTS, self._aggregatable_metrics),
                 _bind_handler(operations.LOG, self._programs.log),
                 _bind_handler(operations.EXITS, self._programs.exits),
                 _bind_handler(operations.STORE, self._store_orders.execute),
@@ -451,16 +451,16 @@ class ServerShell:
                 _bind_handler(operations.EXEC_PUT_PRIVATE, self._exec.put),
                 _bind_handler(operations.EXEC_CONNECT, self._exec.connect),
                 _bind_handler(operations.EXEC_WRITE, self._exec.write),
-                _bind_handler(operations.IMPORT, self._import),
+                _bind_handler(operations.IMPORT, self._import_bundle_file),
                 _bind_handler(operations.PROMOTE, self._promote),
             )
         )
 
-    async def _respond(self, request: requests.RequestReceived | events.DecisionsReceived) -> None:
+    async def _respond(self, request: requests.RequestReceived | events.FailoverDecisionsReceived) -> None:
         """Dispatch a request that needs I/O on this machine to its handler. The state machine performs no I/O, so
         it cannot answer such a request itself.
         """
-        if isinstance(request, events.DecisionsReceived):
+        if isinstance(request, events.FailoverDecisionsReceived):
             answer = await self._failover.respond_to_coordinator(request.decisions)
             code, data = "", operations.ACTIVITY.encode_response(answer)
         else:
@@ -493,7 +493,7 @@ class ServerShell:
         """Stop every worker process, and then this process."""
         self.driver.feed(events.StopNodes())
 
-    async def _watch_driver(self) -> None:
+    async def _raise_on_driver_failure(self) -> None:
         problem = await self.driver.failed
         raise problem
 
@@ -511,7 +511,7 @@ class ServerShell:
     def _directory(self, name: names.NodeName) -> pathlib.Path:
         return self._layout.nodes / name
 
-    def _adopt(self) -> tuple[pathlib.Path, ...]:
+    def _adopt_running_workers(self) -> tuple[pathlib.Path, ...]:
         """Resume supervising the worker processes that are still running from before the server agent restarted.
         Return the directories of the worker processes that have exited, for the caller to clean up.
         """
@@ -523,7 +523,7 @@ class ServerShell:
             if process is not None and self._env.launcher.alive(process):
                 _LOG.info("node adopted", node=name, pid=process.pid)
                 self.driver.feed(events.NodeAdopted(name, process))
-                self._tasks.start_soon(self._await_end, name, process)
+                self._tasks.start_soon(self._wait_for_worker_exit, name, process)
             else:
                 stale_directories.append(directory)
         return tuple(stale_directories)
@@ -544,12 +544,12 @@ class ServerShell:
                 _LOG.info("node signalled", node=name, pid=process.pid, signal=signal)
                 self._env.launcher.kill(process, signal, group=group)
             case events.NodeGone(name):
-                self._tasks.start_soon(self._remove, name)
-            case events.RaiseBoot() | events.UnconfirmedStarted():
+                self._tasks.start_soon(self._remove_worker_folder, name)
+            case events.RaiseBootCounter() | events.UnconfirmedStarted():
                 self._store(output)
             case events.AllStopped():
                 self._stopped.set()
-            case events.Renew(new_key):
+            case events.RenewCertificate(new_key):
                 self._renewing.renew_now(new_key=new_key)
             case requests.Answered(number, code, data):
                 self._upward.on_response(number, code, data)
@@ -564,13 +564,13 @@ class ServerShell:
                 self._failover.notify()
                 self._secrets.notify()
                 self._site_revision.notify()
-                self._follow_mode()
-                node_folder.note_names(self._layout.state, self._planned())
+                self._apply_compatibility_mode()
+                node_folder.record_role_renames(self._layout.state, self._planned_workers())
             case _:
                 self._perform_request_output(output)
 
     def _perform_request_output(self, output: object) -> None:
-        if isinstance(output, events.DecisionsReceived | requests.RequestReceived):
+        if isinstance(output, events.FailoverDecisionsReceived | requests.RequestReceived):
             self._tasks.start_soon(self._respond, output)
         else:
             self._perform_deferral_output(output)
@@ -581,11 +581,11 @@ class ServerShell:
         process, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
-            self._observe_time()
+            self._observe_coordinator_time()
             self.driver.feed(events.WallClock(self._clock.wall(), self._clock.is_doubtful))
             return
         if isinstance(output, events.AssessChange):
-            self._tasks.start_soon(self._assess, output)
+            self._tasks.start_soon(self._assess_restart_need, output)
             return
         if isinstance(output, events.AskPeers):
             self._tasks.start_soon(self._ask_peers, output)
@@ -593,7 +593,7 @@ class ServerShell:
         if isinstance(output, events.AskPartners):
             self._tasks.start_soon(self._ask_partners, output)
             return
-        assert isinstance(output, events.SaveRunning), f"unknown output {output!r}"
+        assert isinstance(output, events.SaveRunningRevision), f"unknown output {output!r}"
         try:
             self._cache.record_running(output.kept)
         except OSError as problem:
@@ -613,17 +613,17 @@ class ServerShell:
 
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
-        application = asking.application if self.machine.revisions.documents.is_divided else ""
+        application = asking.application if self.machine.revisions.documents.has_several_applications else ""
         reports = await peer_replicas.fetch_progress(self._env.ground, asking.addresses, own, application)
         self.driver.feed(events.PartnersResponded(reports, asking.application))
 
-    def _store(self, output: events.RaiseBoot | events.UnconfirmedStarted) -> None:
+    def _store(self, output: events.RaiseBootCounter | events.UnconfirmedStarted) -> None:
         """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed
         revision.
 
         If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """
-        if isinstance(output, events.RaiseBoot):
+        if isinstance(output, events.RaiseBootCounter):
             self.driver.act(self.machine.set_boot(self._cache.raise_boot_counter(output.known + 1)))
             return
         began = effective.ConfirmationStart(
@@ -636,7 +636,7 @@ class ServerShell:
                 "could not store the start time of an unconfirmed revision", reason=redaction.reason(problem)
             )
 
-    async def _remove(self, name: names.NodeName) -> None:
+    async def _remove_worker_folder(self, name: names.NodeName) -> None:
         async with self._worker_lock(name):
             await anyio.to_thread.run_sync(node_folder.remove, self._directory(name))
 
@@ -649,11 +649,11 @@ class ServerShell:
         if not self._mode.enabled:
             await anyio.to_thread.run_sync(node_folder.migrate_legacy_data, directory, self._layout.state)
 
-    def _planned(self) -> list[topology.Node]:
+    def _planned_workers(self) -> list[topology.Node]:
         return [item.planned for item in self.machine.nodes.values() if item.planned is not None]
 
-    def _follow_mode(self) -> None:
-        if restarting := self._mode.update(self.machine.content, self._planned()):
+    def _apply_compatibility_mode(self) -> None:
+        if restarting := self._mode.update(self.machine.content, self._planned_workers()):
             self._tasks.start_soon(self._restart, restarting)
 
     async def _restart(self, nodes: tuple[names.NodeName, ...]) -> None:
@@ -663,13 +663,13 @@ class ServerShell:
         """Before a worker process starts, move the data of its roles to the directories in which the roles expect
         it. Raises `OSError` on failure.
         """
-        planned = {node.name: node for node in self._planned()}
+        planned = {node.name: node for node in self._planned_workers()}
         if (node := planned.get(name)) is not None:
             roles = [placed.identity for placed in node.roles]
             on_server = {placed.identity for other in planned.values() for placed in other.roles}
             sharing = [role for role in self._mode.roles_sharing_folder(node) if role in roles]
             directories = (self._directory(name), self._layout.state)
-            node_folder.note_names(self._layout.state, planned.values())
+            node_folder.record_role_renames(self._layout.state, planned.values())
             await anyio.to_thread.run_sync(node_folder.prepare, *directories, roles, sharing, on_server)
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
@@ -690,21 +690,21 @@ class ServerShell:
             command = self._command(wanted, version)
             forks = self._fork_server_for(name)
             process = self._env.launcher.spawn(command) if forks is None else await forks.spawn(command)
-            self._record(directory, process)
+            self._save_worker_process_id(directory, process)
         except OSError as problem:
             _LOG.error("could not start the worker process", node=name, reason=redaction.reason(problem))
             self.driver.feed(events.NodeNotStarted(name, redaction.reason(problem)))
             return
         _LOG.info("node started", node=name, pid=process.pid)
         self.driver.feed(events.NodeStarted(name, process))
-        self._tasks.start_soon(self._await_end, name, process)
+        self._tasks.start_soon(self._wait_for_worker_exit, name, process)
 
     def _fork_server_for(self, name: names.NodeName) -> fork_client.ForkClient | None:
         """Return the fork server, unless it would cost more memory than it saves. A single worker process can
         share only with the agent, and the process of a job exits again soon.
         """
         forks, item = self._env.forks, self.machine.nodes.get(name)
-        if forks is None or (len(self._planned()) <= 1 and not forks.is_shared):
+        if forks is None or (len(self._planned_workers()) <= 1 and not forks.is_shared):
             return None
         return None if forks.would_stay and item is not None and item.runs_only_jobs else forks
 
@@ -736,7 +736,7 @@ class ServerShell:
             log_path=str(self._layout.logs / f"{wanted.name}.log"),
         )
 
-    def _record(self, directory: pathlib.Path, process: effects.ProcessId) -> None:
+    def _save_worker_process_id(self, directory: pathlib.Path, process: effects.ProcessId) -> None:
         """Write the identity of a new worker process to its directory, so that a restarted server agent can adopt
         the process. If the write fails, kill the process and raise the `OSError`.
         """
@@ -747,7 +747,7 @@ class ServerShell:
             self._tasks.start_soon(self._env.launcher.wait, process)
             raise
 
-    async def _await_end(self, name: names.NodeName, process: effects.ProcessId) -> None:
+    async def _wait_for_worker_exit(self, name: names.NodeName, process: effects.ProcessId) -> None:
         ended = await self._env.launcher.wait(process)
         _LOG.info("node ended", node=name, pid=process.pid, status=ended.status)
         async with self._worker_lock(name):

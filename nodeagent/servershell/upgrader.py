@@ -31,9 +31,11 @@ class Upgrader:
         self,
         versions: installation.Installation,
         shell: core.Shell,
-        sources: tuple[server_needs.Tracker, releases.Releases],
+        sources: tuple[server_needs.Tracker, releases.ArtifactDownloader],
         clock: effects.Clock,
-        feed: Callable[[events.Upgrading | events.StockChanged | events.Refresh], None],
+        feed: Callable[
+            [events.UpgradeProgressChanged | events.StoredItemsChanged | events.RestartOutdatedWorkers], None
+        ],
     ) -> None:
         self._versions, self._shell, self._clock, self._feed = versions, shell, clock, feed
         self._tracker, self._artifacts = sources
@@ -49,9 +51,9 @@ class Upgrader:
         self._retries = shell.retries
         self._artifacts.set_needed_versions(())
         shell.upgrade = upgrade.Progress(versions.platform, self._state, versions.installed_version())
-        self._protect_return()
+        self._pin_interim_revision()
 
-    def _protect_return(self) -> None:
+    def _pin_interim_revision(self) -> None:
         """Stay on an interim revision until the probation has passed, because the previous version cannot read the next
         one.
         """
@@ -77,15 +79,15 @@ class Upgrader:
         )
         if progress != self._shell.upgrade:
             self._shell.upgrade = progress
-            self._feed(events.Upgrading())
+            self._feed(events.UpgradeProgressChanged())
 
     def _save(self, state: upgrade.State) -> None:
         if state != self._state:
             self._versions.write(state)
             self._state = state
-            self._protect_return()
+            self._pin_interim_revision()
 
-    def _reach(self, since: float) -> upgrade.Reachability:
+    def _current_reachability(self, since: float) -> upgrade.Reachability:
         """Return what the server is in contact with. Only a heartbeat after the time `since` counts."""
         subscriber = self._shell.subscriber
         fresh, now = subscriber.freshness, self._clock.monotonic()
@@ -101,18 +103,20 @@ class Upgrader:
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""
         shell, now = self._shell, self._clock.monotonic()
-        if shell.workers.refresh.is_idle and upgrade.needs_refresh(self._state.trial, shell.nodes):
-            self._feed(events.Refresh(everything=False))
+        if shell.workers.refresh.is_idle and upgrade.should_restart_own_workers(
+            self._state.trial, shell.nodes
+        ):
+            self._feed(events.RestartOutdatedWorkers(everything=False))
         needed = await self._tracker.current(with_fallbacks=False)
         by_version = (
             {} if needed is None else {release_labels.version(one): one for one in needed.releases.values()}
         )
-        self._report_stock(by_version)
+        self._report_available_releases(by_version)
         if self._state.trial is not None:
             workers = upgrade.describe_unready(self._state.trial, shell.nodes)
             self._workers_ready_at = now if workers else self._workers_ready_at
             state, lacking = upgrade.evaluate_probation(
-                self._state, workers, self._reach(self._workers_ready_at), now - self._began
+                self._state, workers, self._current_reachability(self._workers_ready_at), now - self._began
             )
             self._save(state)
             if state.current == self._own:
@@ -145,7 +149,7 @@ class Upgrader:
                     self._obstacles[version] = self._clock.monotonic(), error.message
         return bool(missing)
 
-    def _report_stock(self, needed: Mapping[str, Reference]) -> None:
+    def _report_available_releases(self, needed: Mapping[str, Reference]) -> None:
         """Report the releases for which no revision has to wait. That includes a release that cannot be installed,
         because its failure would otherwise stay hidden.
         """
@@ -155,7 +159,7 @@ class Upgrader:
             if self._versions.has(version) or self._obstacle(one)
         )
         if settled != self._shell.running.stock.get("releases"):
-            self._feed(events.StockChanged("releases", settled))
+            self._feed(events.StoredItemsChanged("releases", settled))
 
     def _obstacle(self, reference: Reference) -> str:
         version, download = release_labels.version(reference), self._artifacts.download(reference)
@@ -168,8 +172,8 @@ class Upgrader:
         shell, now = self._shell, self._clock.monotonic()
         progress = upgrade.Progress(self._versions.platform, self._state, self._versions.installed_version())
         expanded, own = shell.expanded, shell.admission
-        wanted, reach = progress.desired_version(expanded), self._reach(self._began)
-        self._save(upgrade.after_failure(self._state, wanted, reach, now - self._began))
+        wanted, reach = progress.desired_version(expanded), self._current_reachability(self._began)
+        self._save(upgrade.clear_outdated_failure(self._state, wanted, reach, now - self._began))
         if expanded is None or own is None or wanted == self._own or self._state.failure is not None:
             self._due = ("", 0.0)
             self._report()
@@ -188,12 +192,12 @@ class Upgrader:
             self._due = wanted, max(now + upgrade.stagger_s(expanded, own.name), settled_at)
         if now < self._due[1] or not (shell.workers.is_running and shell.workers.refresh.is_idle):
             self._report(f"waiting for its turn to start Tiercast {wanted}")
-        elif await self._passes_check(wanted):
+        elif await self._can_load_role_types(wanted):
             _LOG.info("switching to another version", version=wanted)
-            self._save(upgrade.begin(self._state, wanted, shell.nodes, reach))
+            self._save(upgrade.begin_probation(self._state, wanted, shell.nodes, reach))
         return True
 
-    async def _passes_check(self, version: str) -> bool:
+    async def _can_load_role_types(self, version: str) -> bool:
         """Return whether a version has just loaded the server's role types, which may have changed since the version
         was installed. The check takes time, so it counts only in the next step, which sees the latest revision.
         """

@@ -48,7 +48,7 @@ class Mode(enum.StrEnum):
     """The instance is changing its mode, and may be active."""
 
 
-class Grant(msgspec.Struct, frozen=True):
+class ModeGrant(msgspec.Struct, frozen=True):
     """The server agent's instruction to one program instance: whether to be active, a standby or stopped, and until
     when its lease lasts.
     """
@@ -137,7 +137,7 @@ def own_process() -> effects.ProcessId:
     return effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
 
 
-def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
+def write_grant(node: pathlib.Path, role: str, grant: ModeGrant, *, durable: bool = True) -> None:
     """Write a role's grant file, which tells the instance to be active, a standby or stopped. Raises `OSError` on
     failure.
 
@@ -147,17 +147,17 @@ def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = 
 
 
 @functools.lru_cache(maxsize=4096)
-def path_in(folder: pathlib.Path | str, name: str = "") -> pathlib.Path:
+def cached_path(folder: pathlib.Path | str, name: str = "") -> pathlib.Path:
     """Return the path of a file that is used every second. Building a path costs more than reading a small file."""
     return pathlib.Path(folder, name)
 
 
 def grant_path(node: pathlib.Path, role: str) -> pathlib.Path:
     """Return the path of a role's grant file."""
-    return path_in(node, f"{FOLDER}/{role}.grant")
+    return cached_path(node, f"{FOLDER}/{role}.grant")
 
 
-def read_grant(node: pathlib.Path, role: str) -> Grant | None:
+def read_grant(node: pathlib.Path, role: str) -> ModeGrant | None:
     """Read a role's grant file, in which the server agent tells the instance to be active, a standby or stopped.
     `node` is the directory of the role's worker process.
 
@@ -166,11 +166,11 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
     """
     try:
         with grant_path(node, role).open("rb", buffering=0) as file:
-            return msgspec.json.decode(file.read(), type=Grant)
+            return msgspec.json.decode(file.read(), type=ModeGrant)
     except FileNotFoundError:
         return None
     except msgspec.DecodeError:
-        return Grant(Mode.STOPPED)  # the only mode that is always safe
+        return ModeGrant(Mode.STOPPED)  # the only mode that is always safe
 
 
 def write_state(node: pathlib.Path, role: str, state: State) -> None:
@@ -182,7 +182,7 @@ def write_state(node: pathlib.Path, role: str, state: State) -> None:
 
 def state_path(node: pathlib.Path | str, role: str) -> pathlib.Path:
     """Return the path of a role's state file, which may be a link to a file in memory."""
-    return path_in(node, f"{FOLDER}/{role}.state")
+    return cached_path(node, f"{FOLDER}/{role}.state")
 
 
 def read_state(node: pathlib.Path | str, role: str) -> State | None:
@@ -219,14 +219,18 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
             yield state
 
 
-def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | ActiveEntry]) -> None:
+def write_active_instances(
+    server: pathlib.Path, active: Mapping[str, standby.Instance | ActiveEntry]
+) -> None:
     """Replace `active.json`, the server's list of active instances. The write is durable, because a server that
     restarts while offline relies on the file. Raises `OSError` on failure.
     """
     atomic_file.replace(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
-def note_followed(server: pathlib.Path, active: Mapping[str, ActiveEntry], *, complete: bool) -> None:
+def merge_active_instances(
+    server: pathlib.Path, active: Mapping[str, ActiveEntry], *, complete: bool
+) -> None:
     """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, all other
     sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is durable. Raises `OSError` on failure.
 
@@ -245,7 +249,7 @@ def note_followed(server: pathlib.Path, active: Mapping[str, ActiveEntry], *, co
     for name, entry in active.items():
         new[name] = old[name] if name in old and 0 < entry.fence < old[name].fence else entry
     if new != old:
-        write_followed(server, new)
+        write_active_instances(server, new)
 
 
 def read_followed(
@@ -269,7 +273,7 @@ def _is_running(process: effects.ProcessId) -> bool:
 
 
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
-    folder = path_in(node, FOLDER)
+    folder = cached_path(node, FOLDER)
     try:
         atomic_file.replace(folder, name, data, durable=durable)
     except FileNotFoundError:

@@ -55,7 +55,7 @@ def prepare(
         if has_terminal:
             fcntl.ioctl(0, termios.TIOCSCTTY, 0)
         if bounds.control_group:
-            _enter(bounds.control_group)
+            _enter_cgroup(bounds.control_group)
         _apply_limits(bounds)
         if bounds.read_only:
             with contextlib.suppress(OSError):  # root in a container may not mount
@@ -90,7 +90,7 @@ def stat_directory(directory: str) -> os.stat_result | None:
         return None
 
 
-def can_set_bounds(bounds: effects.Bounds) -> bool:
+def can_set_limits(bounds: effects.Bounds) -> bool:
     """Return whether a child of this process may set the resource limits and the priority in `bounds`.
 
     The answer depends on capabilities and user namespaces, so the function starts a short-lived child process that
@@ -128,7 +128,7 @@ def _apply_limits(bounds: effects.Bounds) -> None:
         _LIBC.syscall(_IOPRIO_SET, _IOPRIO_WHO_PROCESS, 0, bounds.io_priority)
 
 
-def _enter(group: str) -> None:
+def _enter_cgroup(group: str) -> None:
     try:
         descriptor = os.open(f"{group}/cgroup.procs", os.O_WRONLY | os.O_CLOEXEC)
     except OSError:

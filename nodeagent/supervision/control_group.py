@@ -37,7 +37,7 @@ _DELEGATED = ("user.delegate", "trusted.delegate")
 PERIOD_US = 100_000
 
 
-def programs_unit(unit: str) -> str:
+def programs_unit_name(unit: str) -> str:
     """Return the name of the systemd unit that holds the cgroups of a server's programs, given the name of the
     server agent's `unit`.
     """
@@ -50,7 +50,7 @@ def root() -> pathlib.Path | None:
     own = _own_group()
     if own is None or not SYSTEMD.exists():
         return own
-    companion = own.with_name(programs_unit(own.name))
+    companion = own.with_name(programs_unit_name(own.name))
     return companion if _is_delegated(companion) and os.access(companion, os.W_OK) else own
 
 
@@ -81,7 +81,7 @@ def _own_group() -> pathlib.Path | None:
     return None
 
 
-def obstacle(controller: str) -> str:
+def why_controller_unusable(controller: str) -> str:
     """Return the reason why the cgroup controller `controller` (`cpu` or `memory`) cannot limit the roles of this
     server, or an empty string if it can. The function changes nothing.
     """
@@ -158,7 +158,7 @@ def _groups(directory: pathlib.Path, role: str | None) -> Iterator[pathlib.Path]
         yield pathlib.Path(path)
 
 
-def members(directory: pathlib.Path, role: str | None) -> frozenset[int]:
+def member_pids(directory: pathlib.Path, role: str | None) -> frozenset[int]:
     """Return the ids of all processes in the cgroups of a worker process or of one of its roles."""
     result: set[int] = set()
     for group in _groups(directory, role):

@@ -22,7 +22,7 @@ _CHUNK_BYTES = 256 * 1024
 _NOT_DATA = frozenset({"files", "lost+found", MARKER_COPY, f"{MARKER_COPY}.new"})
 
 
-def is_filled(folder: pathlib.Path | None, state_dir: pathlib.Path | None = None) -> bool:
+def may_contain_data(folder: pathlib.Path | None, state_dir: pathlib.Path | None = None) -> bool:
     """Return whether a folder contains a subfolder, or a file that may hold data."""
     return folder is not None and any(
         stat.S_ISDIR(status.st_mode) or _has_content(status)
@@ -38,7 +38,7 @@ def scan(
     return ((path, status) for path, status in entries if _has_content(status))
 
 
-def listing(folder: pathlib.Path, state_dir: pathlib.Path | None = None) -> dict[str, os.stat_result]:
+def stats_by_path(folder: pathlib.Path, state_dir: pathlib.Path | None = None) -> dict[str, os.stat_result]:
     """Return the status of each file that `scan` finds in one folder, by its relative path."""
     return {os.path.relpath(path, folder): status for path, status in scan([folder], state_dir)}
 
@@ -47,7 +47,7 @@ def digest(folder: pathlib.Path, name: str, state_dir: pathlib.Path | None = Non
     """Return a digest of the names and sizes of a folder's files, and of the content of the file `name`. Return an empty
     string if that file is missing, unreadable or too large.
     """
-    sizes = {path: status.st_size for path, status in listing(folder, state_dir).items()}
+    sizes = {path: status.st_size for path, status in stats_by_path(folder, state_dir).items()}
     if not 0 < sizes.get(name, 0) <= DIGESTED_BYTES:
         return ""
     path = folder / name

@@ -43,7 +43,7 @@ class _Server(msgspec.Struct, frozen=True):
 _handed_over: list[_Server] = []
 
 
-def adopt_server(pid: int, control: socket.socket, *, stays: bool) -> None:
+def hand_over_fork_server(pid: int, control: socket.socket, *, stays: bool) -> None:
     """Give the next `ForkClient` a fork server that is a child of this process and shares its memory. `stays` says
     that the fork server is so small that it need not be stopped when it is idle.
     """
@@ -113,7 +113,7 @@ class ForkClient:
         """Stop the fork server to free its memory, once no worker process has been requested for `idle_s` seconds.
 
         This happens only once. A fork server that is started later keeps running, because worker processes share
-        memory only if they were forked from the same fork server. See `adopt_server` for an exception.
+        memory only if they were forked from the same fork server. See `hand_over_fork_server` for an exception.
         """
         while True:
             self._requested = anyio.Event()

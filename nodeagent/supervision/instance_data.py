@@ -98,17 +98,17 @@ class InstanceData:
         return recorded
 
     def _read_marker(self) -> MarkerFile | None:
-        return _read(active_state.path_in(self._state, MARKER), self._state, MarkerFile)
+        return _read(active_state.cached_path(self._state, MARKER), self._state, MarkerFile)
 
-    def _read_copy(self, folder: str) -> MarkerFile | None:
+    def _read_marker_copy(self, folder: str) -> MarkerFile | None:
         return (
-            _read(active_state.path_in(folder, data_files.MARKER_COPY), self._state, MarkerFile)
+            _read(active_state.cached_path(folder, data_files.MARKER_COPY), self._state, MarkerFile)
             if folder
             else None
         )
 
-    def _write_copy(self, marker: standby.Marker) -> None:
-        path, state_dir = active_state.path_in(self._data_directory, data_files.MARKER_COPY), self._state
+    def _write_marker_copy(self, marker: standby.Marker) -> None:
+        path, state_dir = active_state.cached_path(self._data_directory, data_files.MARKER_COPY), self._state
         with safe_files.open_folder(path.parent, state_dir) as folder:
             user = state_dir.stat().st_uid
             if (
@@ -122,7 +122,7 @@ class InstanceData:
             folder.replace(path.name, msgspec.json.encode(MarkerFile(marker)))
 
     def _is_filled(self, folder: pathlib.Path | str) -> bool:
-        return bool(folder) and data_files.is_filled(active_state.path_in(folder), self._state)
+        return bool(folder) and data_files.may_contain_data(active_state.cached_path(folder), self._state)
 
     def scan(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the path and the status of the files that may hold data; see `data_files.scan`."""
@@ -136,7 +136,7 @@ class InstanceData:
     def folders(self) -> tuple[pathlib.Path, ...]:
         """The folders in which the data may be."""
         paths = (self._data_directory,) if self._data_directory else (str(self._state), self._directory)
-        return tuple(active_state.path_in(path) for path in dict.fromkeys(paths) if path)
+        return tuple(active_state.cached_path(path) for path in dict.fromkeys(paths) if path)
 
     def marker(self, *, is_running: bool = False) -> standby.Marker:
         """Return the data's marker, or an empty marker if the data that was marked is no longer there.
@@ -148,8 +148,8 @@ class InstanceData:
             return standby.Marker()
         if not marked.data_directory or not self._data_directory:
             return marked.marker
-        copy = self._read_copy(self._checked(marked.data_directory)) if is_running else None
-        copy = copy or self._read_copy(self._data_directory)
+        copy = self._read_marker_copy(self._checked(marked.data_directory)) if is_running else None
+        copy = copy or self._read_marker_copy(self._data_directory)
         if copy is None and not is_running and self._has_fingerprint(marked.marker):
             return marked.marker
         if copy is None or copy.marker.id != marked.marker.id:  # a replica may have copied another's marker
@@ -164,10 +164,10 @@ class InstanceData:
             return
         if (
             self._data_directory
-            and self._read_copy(self._data_directory) is None
+            and self._read_marker_copy(self._data_directory) is None
             and (marker := self.marker()).id
         ):
-            self._write_copy(marker)
+            self._write_marker_copy(marker)
         safe_files.remove(self._state / FINGERPRINT, self._state)
 
     def _has_fingerprint(self, marker: standby.Marker) -> bool:
@@ -179,7 +179,7 @@ class InstanceData:
 
     def _write_fingerprint(self) -> None:
         folder, marker = pathlib.Path(self._data_directory), self.marker()
-        files = data_files.listing(folder, self._state) if marker.id else {}
+        files = data_files.stats_by_path(folder, self._state) if marker.id else {}
         newest = max(files, key=lambda name: files[name].st_mtime_ns, default="")
         if newest and (digest := data_files.digest(folder, newest, self._state)):
             _write(self._state, FINGERPRINT, Fingerprint(marker, os.fsencode(newest), digest))
@@ -212,8 +212,8 @@ class InstanceData:
             else MarkerFile(marker)
         )
         if self._data_directory:
-            if self._read_copy(self._data_directory) != MarkerFile(marker):
-                self._write_copy(marker)
+            if self._read_marker_copy(self._data_directory) != MarkerFile(marker):
+                self._write_marker_copy(marker)
             is_filled = old.is_data_filled or self._is_filled(self._data_directory)
             marked = MarkerFile(marker, self._directory, (False, False), self._data_directory, is_filled)
         else:
@@ -240,11 +240,11 @@ class InstanceData:
             with contextlib.suppress(OSError):
                 self._write_fingerprint()
 
-    def has_content(self) -> bool:
+    def has_state_files(self) -> bool:
         """Return whether a program has left anything in the state directory."""
-        return safe_files.exists(active_state.path_in(self._state, MARKER), self._state) or self._is_filled(
-            self._state
-        )
+        return safe_files.exists(
+            active_state.cached_path(self._state, MARKER), self._state
+        ) or self._is_filled(self._state)
 
     def size_bytes(self, *, is_exact: bool) -> int:
         """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""
@@ -261,12 +261,12 @@ class InstanceData:
         ) and not safe_files.exists(self._state / DRAINED, self._state)
 
 
-def read_stop(state: pathlib.Path) -> PlannedStop | None:
+def read_planned_stop(state: pathlib.Path) -> PlannedStop | None:
     """Return the planned stop that is recorded in a role's state directory, if any."""
     return _read(state / PLANNED_STOP, state, PlannedStop)
 
 
-def write_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
+def write_planned_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
     """Record a planned stop durably, or remove the record if `stop` is None. A failure is ignored, because a standby
     that cannot be checked against the record does not take over.
     """
@@ -286,4 +286,4 @@ def _read(path: pathlib.Path, state: pathlib.Path, kind: type[_Record]) -> _Reco
 
 
 def _write(state: pathlib.Path, name: str, content: msgspec.Struct) -> None:
-    safe_files.replace(active_state.path_in(state, name), state, msgspec.json.encode(content))
+    safe_files.replace(active_state.cached_path(state, name), state, msgspec.json.encode(content))

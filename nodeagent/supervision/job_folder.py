@@ -121,7 +121,7 @@ class Folder:
 
     # --- for the server agent and local commands -------------------------------------------------------------------
 
-    def _signal(self, data: bytes) -> bool:
+    def _wake_worker(self, data: bytes) -> bool:
         """Write `data` to the named pipe that wakes the job's worker process. Return whether the pipe has a reader,
         which means that the job's role is running.
         """
@@ -143,19 +143,19 @@ class Folder:
         waiting = [waiting.id for waiting in self.requests()]
         if request.id in waiting or request.id in self.record().handled:
             return ""
-        if not self._signal(b""):
+        if not self._wake_worker(b""):
             return job_messages.NOT_READY
         if len(waiting) >= job_messages.RUNS_WAITING:
             return job_messages.QUEUE_FULL
         self._disk.write(f"{_REQUESTS}{request.id}.json", msgspec.json.encode(request))
-        self._signal(b"!")
+        self._wake_worker(b"!")
         return ""
 
     def status(self) -> job_messages.Status:
         """Return the job's latest runs and its next scheduled time. If the job's role is not running, an unfinished
         run is shown as interrupted, and there is no next time.
         """
-        running = self._signal(b"")
+        running = self._wake_worker(b"")
         status = self.record().status
         return status if running else msgspec.structs.replace(mark_interrupted(status), next_run=0.0)
 

@@ -121,11 +121,11 @@ def read(path: pathlib.Path, wanted: program_messages.LogRange) -> program_messa
     """
     with contextlib.ExitStack() as open_files:
         log = _Log(path, open_files)
-        start, end, lost = _span(log, wanted)
+        start, end, lost = _selected_range(log, wanted)
         return _page(log, wanted, (start, end, lost))
 
 
-def _span(log: _Log, wanted: program_messages.LogRange) -> tuple[int, int | None, bool]:
+def _selected_range(log: _Log, wanted: program_messages.LogRange) -> tuple[int, int | None, bool]:
     """Return the part of the log that `wanted` selects: its start position, its end position (None for the end of
     the log), and whether earlier lines have been deleted.
     """
@@ -190,10 +190,10 @@ def _page_length(data: bytes, *, full: bool) -> int:
 
 def _line(wall_ms: int | None, raw: bytes) -> program_messages.LogLine:
     text = redaction.redact_tokens(raw.removesuffix(b"\r").decode(errors="replace"))
-    return program_messages.LogLine(_own_time(text) if wall_ms is None else wall_ms / 1000, text)
+    return program_messages.LogLine(_json_log_timestamp(text) if wall_ms is None else wall_ms / 1000, text)
 
 
-def _own_time(text: str) -> float | None:
+def _json_log_timestamp(text: str) -> float | None:
     """Return the timestamp in a line of Tiercast's own JSON logs, or None for any other line."""
     if text.startswith('{"time":"'):
         with contextlib.suppress(ValueError):

@@ -93,14 +93,14 @@ class Writer:
         """
         if self._text != -1 and not 0 <= wall_ms - self._looked_ms < RENAME_CHECK_MS:
             self._looked_ms = wall_ms
-            if self._is_moved():
+            if self._was_file_moved():
                 self.close()
         if self._text == -1:
             self._open(wall_ms)
         if self._end and self._end + self._entries + size + 2 * log_index.ENTRY.size > self._limit:
             self._rotate()
 
-    def _is_moved(self) -> bool:
+    def _was_file_moved(self) -> bool:
         try:
             return self._path.stat().st_ino != os.fstat(self._text).st_ino
         except FileNotFoundError:

@@ -82,30 +82,34 @@ class Action(enum.Enum):
     REST = enum.auto()
 
 
-def _row(**cells: Action) -> Mapping[Event, Action]:
+def _transition_row(**cells: Action) -> Mapping[Event, Action]:
     return {event: cells.get(event.name.lower(), Action.IGNORE) for event in Event}
 
 
 TABLE: Mapping[State, Mapping[Event, Action]] = {
-    State.STOPPED: _row(want_run=Action.SPAWN, started=Action.STRAY, adopted=Action.TAKE),
-    State.STARTING: _row(started=Action.TAKE, spawn_failed=Action.CRASH, adopted=Action.STRAY),
-    State.RUNNING: _row(
+    State.STOPPED: _transition_row(want_run=Action.SPAWN, started=Action.STRAY, adopted=Action.TAKE),
+    State.STARTING: _transition_row(started=Action.TAKE, spawn_failed=Action.CRASH, adopted=Action.STRAY),
+    State.RUNNING: _transition_row(
         want_stop=Action.ASK,
         started=Action.STRAY,
         exited=Action.CRASH,
         adopted=Action.STRAY,
         frozen=Action.END,
     ),
-    State.STOPPING: _row(started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL),
-    State.KILLING: _row(started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL),
-    State.BACKOFF: _row(
+    State.STOPPING: _transition_row(
+        started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL
+    ),
+    State.KILLING: _transition_row(
+        started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL
+    ),
+    State.BACKOFF: _transition_row(
         want_stop=Action.REST,
         started=Action.STRAY,
         adopted=Action.TAKE,
         renewed=Action.SPAWN,
         due=Action.SPAWN,
     ),
-    State.DONE: _row(want_stop=Action.REST, started=Action.STRAY, adopted=Action.TAKE),
+    State.DONE: _transition_row(want_stop=Action.REST, started=Action.STRAY, adopted=Action.TAKE),
 }
 
 
@@ -147,7 +151,7 @@ class ParamsChanged(msgspec.Struct, frozen=True):
     """
 
 
-class Frozen(msgspec.Struct, frozen=True):
+class Unresponsive(msgspec.Struct, frozen=True):
     """The process is running but unresponsive. It is killed, and its exit counts as a crash."""
 
 
@@ -155,7 +159,7 @@ class Tick(msgspec.Struct, frozen=True):
     """Time has passed. The caller sends this input when the state machine's `deadline` is reached."""
 
 
-Input = SetDesired | Started | SpawnFailed | Exited | Adopted | ParamsChanged | Frozen | Tick
+Input = SetDesired | Started | SpawnFailed | Exited | Adopted | ParamsChanged | Unresponsive | Tick
 
 
 class Spawn(msgspec.Struct, frozen=True):
@@ -244,7 +248,7 @@ class Machine:
                 return ()
             case ParamsChanged():
                 self._forget_crashes()
-            case Started() | SpawnFailed() | Exited() | Adopted() | Frozen() | Tick():
+            case Started() | SpawnFailed() | Exited() | Adopted() | Unresponsive() | Tick():
                 pass
         return self._perform(TABLE[self.state][_event_kind(event)], event, now)
 
@@ -263,7 +267,7 @@ class Machine:
             case Action.KILL | Action.END:
                 return self._kill(action, now)
             case Action.CRASH:
-                return self._crash(event, now)
+                return self._handle_unexpected_exit(event, now)
             case Action.ENDED:
                 return self._handle_requested_exit(event)
             case Action.REST:
@@ -299,11 +303,11 @@ class Machine:
             self._enter(State.KILLING, now + KILL_AGAIN_S)
         return (Signal(self.process, SIGKILL, group=True),)
 
-    def _crash(self, event: Input, now: float) -> tuple[Output, ...]:
+    def _handle_unexpected_exit(self, event: Input, now: float) -> tuple[Output, ...]:
         """Handle an exit that was not requested: kill the group, and schedule a restart if the process is still
         wanted.
         """
-        detail = event.detail if isinstance(event, SpawnFailed) else _end_of(event)
+        detail = event.detail if isinstance(event, SpawnFailed) else _describe_exit_event(event)
         kill_outputs = self._kill_remaining_group()
         if self.desired is DesiredState.STOPPED:
             return (*kill_outputs, *self._enter_stopped(), ReportDown(wanted=True, detail=detail))
@@ -311,7 +315,7 @@ class Machine:
             self._enter_stopped()
             self._enter(State.DONE, None)
             return (*kill_outputs, Finished(event.exit.status, detail))
-        if isinstance(event, Exited) and self._was_steady(event.exit.status, now):
+        if isinstance(event, Exited) and self._run_resets_crash_count(event.exit.status, now):
             self._forget_crashes()
         delay = self._delay()
         self._crashes += 1
@@ -321,7 +325,7 @@ class Machine:
             return (*kill_outputs, down)
         return (*kill_outputs, down, CrashLooping(self._crashes, detail))
 
-    def _was_steady(self, status: int | None, now: float) -> bool:
+    def _run_resets_crash_count(self, status: int | None, now: float) -> bool:
         """Return whether the run that has just ended makes up for earlier crashes. A program may exit with status 0 on
         purpose after each batch of work, so half the time is then enough.
         """
@@ -333,7 +337,7 @@ class Machine:
 
     def _handle_requested_exit(self, event: Input) -> tuple[Output, ...]:
         kill_outputs = self._kill_remaining_group()
-        down = ReportDown(wanted=True, detail=_end_of(event))
+        down = ReportDown(wanted=True, detail=_describe_exit_event(event))
         self._enter_stopped()
         spawn_outputs = self._spawn() if self.desired is DesiredState.RUNNING else ()
         return (*kill_outputs, down, *spawn_outputs)
@@ -371,7 +375,7 @@ def _event_kind(event: Input) -> Event:
             return Event.ADOPTED
         case ParamsChanged():
             return Event.RENEWED
-        case Frozen():
+        case Unresponsive():
             return Event.FROZEN
         case Tick():
             return Event.DUE
@@ -382,6 +386,6 @@ def _process_of(event: Input) -> effects.ProcessId:
     return event.process
 
 
-def _end_of(event: Input) -> str:
+def _describe_exit_event(event: Input) -> str:
     assert isinstance(event, Exited)
     return describe(event.exit.status)

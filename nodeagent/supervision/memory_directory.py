@@ -13,7 +13,7 @@ import shutil
 import stat
 from collections.abc import Iterator
 
-BASES = ("/run", "/dev/shm")  # noqa: S108 `_is_own` rejects a directory that someone else has created there
+BASES = ("/run", "/dev/shm")  # noqa: S108 `_is_owned_directory` rejects a directory that someone else has created there
 """The memory-backed directories to try, in order of preference. systemd can delete a user's files in /dev/shm
 when that user logs out.
 """
@@ -21,7 +21,7 @@ IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 MODE = 0o711
 
 
-def find(server_directory: pathlib.Path) -> pathlib.Path:
+def ensure_secrets_directory(server_directory: pathlib.Path) -> pathlib.Path:
     """Return the server's directory for secrets, creating it if necessary. Raises `OSError` on failure.
 
     If the machine has no usable memory-backed file system, the result is `run/secrets/` on the server's disk.
@@ -30,29 +30,29 @@ def find(server_directory: pathlib.Path) -> pathlib.Path:
     for candidate in preferred:
         with contextlib.suppress(OSError):
             if _file_system(candidate.parent) in IN_MEMORY:
-                make(candidate)
+                create_unlistable(candidate)
                 return candidate
     on_disk.parent.mkdir(mode=0o700, exist_ok=True)
-    make(on_disk)
+    create_unlistable(on_disk)
     return on_disk
 
 
-def for_renewals(server_directory: pathlib.Path) -> pathlib.Path | None:
+def lease_renewal_directory(server_directory: pathlib.Path) -> pathlib.Path | None:
     """Return the server's directory for renewals without creating it, or None if no file system in memory is usable."""
-    for candidate in _in_bases(server_directory, "renewals"):
+    for candidate in _tmpfs_paths(server_directory, "renewals"):
         is_free = not os.path.lexists(candidate) and os.access(candidate.parent, os.W_OK)
         with contextlib.suppress(OSError):
-            if (is_free or _is_own(candidate)) and _file_system(candidate.parent) in IN_MEMORY:
+            if (is_free or _is_owned_directory(candidate)) and _file_system(candidate.parent) in IN_MEMORY:
                 return candidate
     return None
 
 
-def make(directory: pathlib.Path) -> None:
+def create_unlistable(directory: pathlib.Path) -> None:
     """Create a directory that other users can traverse but not list. Raises `OSError` if the directory already
     exists and belongs to another user.
     """
     directory.mkdir(mode=0o700, exist_ok=True)
-    if not _is_own(directory):
+    if not _is_owned_directory(directory):
         raise PermissionError(f"the directory for decrypted secrets, {directory}, belongs to another user")
     directory.chmod(MODE)
 
@@ -62,7 +62,7 @@ def roles(server_directory: pathlib.Path) -> frozenset[str]:
     return frozenset(path.name for root in _existing(server_directory) for path in root.glob("*"))
 
 
-def remove(server_directory: pathlib.Path, role_name: str) -> None:
+def remove_role_secrets(server_directory: pathlib.Path, role_name: str) -> None:
     """Delete the files that hold a role's decrypted secrets."""
     for root in _existing(server_directory):
         shutil.rmtree(root / role_name, ignore_errors=True)
@@ -72,24 +72,27 @@ def remove_all(server_directory: pathlib.Path) -> None:
     """Delete the server's decrypted secrets and renewals. Call this function only when none of the server's programs is
     running.
     """
-    for root in (*_existing(server_directory), *filter(_is_own, _in_bases(server_directory, "renewals"))):
+    for root in (
+        *_existing(server_directory),
+        *filter(_is_owned_directory, _tmpfs_paths(server_directory, "renewals")),
+    ):
         shutil.rmtree(root, ignore_errors=True)
 
 
 def _existing(server_directory: pathlib.Path) -> Iterator[pathlib.Path]:
-    return (candidate for candidate in _candidates(server_directory) if _is_own(candidate))
+    return (candidate for candidate in _candidates(server_directory) if _is_owned_directory(candidate))
 
 
 def _candidates(server_directory: pathlib.Path) -> list[pathlib.Path]:
-    return [*_in_bases(server_directory, "secrets"), server_directory / "run" / "secrets"]
+    return [*_tmpfs_paths(server_directory, "secrets"), server_directory / "run" / "secrets"]
 
 
-def _in_bases(server_directory: pathlib.Path, purpose: str) -> list[pathlib.Path]:
+def _tmpfs_paths(server_directory: pathlib.Path, purpose: str) -> list[pathlib.Path]:
     digest = hashlib.sha256(os.fsencode(server_directory.resolve())).hexdigest()[:16]
     return [pathlib.Path(base, f"tiercast-{purpose}-{digest}") for base in BASES]
 
 
-def _is_own(directory: pathlib.Path) -> bool:
+def _is_owned_directory(directory: pathlib.Path) -> bool:
     try:
         status = directory.lstat()
     except OSError:

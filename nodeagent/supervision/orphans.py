@@ -46,7 +46,7 @@ def marker_variables(directory: pathlib.Path, role: str = "") -> dict[str, str]:
     return {**variables, ROLE_MARK: role} if role else variables
 
 
-def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> None:
+def record_main_process(directory: pathlib.Path, role: str, process: effects.ProcessId) -> None:
     """Store the identity of a role's main process in the worker process's `directory`, so that leftover processes
     of its session can be found later.
     """
@@ -56,7 +56,7 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
 
 
 def recorded_processes(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """Return the main processes that `record` has stored for one role, or for all roles if `role` is None.
+    """Return the main processes that `record_main_process` has stored for one role, or for all roles if `role` is None.
     Unreadable files are ignored, and so are the records in a copied directory.
     """
     result = []
@@ -67,7 +67,7 @@ def recorded_processes(directory: pathlib.Path, role: str | None = None) -> tupl
     return tuple(result)
 
 
-def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
+def find_processes(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
     """Return all running processes that belong to the worker process in `directory`, or only those of `role` if a
     role is given.
 
@@ -81,7 +81,7 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
     marks = {f"{MARK}={directory.resolve()}".encode()}
     if role is not None:
         marks.add(f"{ROLE_MARK}={role}".encode())
-    grouped = frozenset() if spec.is_copied(directory) else control_group.members(directory, role)
+    grouped = frozenset() if spec.is_copied(directory) else control_group.member_pids(directory, role)
     all_processes, unmarked = [], []
     for stat in procfs.processes():
         if stat.pid == os.getpid():
@@ -136,7 +136,7 @@ async def signal_all(
     """
     signalled = set() if request is None else request
     deadline, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)
-    while present := await anyio.to_thread.run_sync(find, directory, role):
+    while present := await anyio.to_thread.run_sync(find_processes, directory, role):
         await anyio.lowlevel.checkpoint()  # a cancelled caller sends no further signals
         for process in present:
             if process not in signalled:
@@ -152,7 +152,7 @@ def kill_all(directory: pathlib.Path, role: str | None = None) -> tuple[effects.
     """Kill all processes of the worker process or of one of its roles, and return the processes that were found."""
     ended: dict[effects.ProcessId, None] = {}
     for _ in range(launcher.SWEEPS):
-        present = find(directory, role)
+        present = find_processes(directory, role)
         if not present:
             break
         process_tree.kill_and_wait(present, GONE_WITHIN_S)

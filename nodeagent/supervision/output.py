@@ -125,7 +125,9 @@ def open_pipe(command: effects.Command) -> Iterator[int]:
     """
     log_file = pathlib.Path(command.log_path)
     is_file = log_file.is_file() or not log_file.exists()
-    yield from _lend(command, _pipe(command.log_path) if is_file else _open_for_append(command.log_path))
+    yield from _yield_owned_descriptor(
+        command, _pipe(command.log_path) if is_file else _open_for_append(command.log_path)
+    )
 
 
 @contextlib.contextmanager
@@ -134,14 +136,14 @@ def open_append(command: effects.Command) -> Iterator[int]:
     process that must outlive this process. Raises `OSError` on failure.
     """
     rotate(pathlib.Path(command.log_path), limits.LOG_ROTATE_BYTES)
-    yield from _lend(command, _open_for_append(command.log_path))
+    yield from _yield_owned_descriptor(command, _open_for_append(command.log_path))
 
 
 def _open_for_append(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
-def _lend(command: effects.Command, descriptor: int) -> Iterator[int]:
+def _yield_owned_descriptor(command: effects.Command, descriptor: int) -> Iterator[int]:
     try:
         if command.bounds.user != -1 and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             os.fchown(descriptor, command.bounds.user, command.bounds.group)  # it may reopen /dev/stderr
@@ -214,7 +216,7 @@ def _now_ms() -> int:
     return max(0, time.time_ns() // 1_000_000)
 
 
-def is_full(path: pathlib.Path, limit_bytes: int) -> bool:
+def has_reached_size_limit(path: pathlib.Path, limit_bytes: int) -> bool:
     """Return whether the log at `path` exists and has reached the size limit."""
     try:
         return path.stat().st_size >= limit_bytes
@@ -230,7 +232,7 @@ def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
     truncation is lost.
     """
     with contextlib.suppress(FileNotFoundError):
-        if is_full(path, limit_bytes):
+        if has_reached_size_limit(path, limit_bytes):
             before = log_writer.rotated_path(path)
             shutil.copyfile(path, before)
             before.chmod(0o600)
@@ -241,7 +243,7 @@ def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
 
 def last_line(path: pathlib.Path, size_bytes: int) -> str:
     """Return the last line of a log, which often explains an exit."""
-    return next(iter(_lines(_end_of(path, size_bytes))[-1:]), "")
+    return next(iter(_lines(_read_tail(path, size_bytes))[-1:]), "")
 
 
 def latest_run_tail(path: str, size_bytes: int) -> tuple[bytes, int]:
@@ -251,9 +253,9 @@ def latest_run_tail(path: str, size_bytes: int) -> tuple[bytes, int]:
     printed_bytes = _READER.get_or_create(path).writer.output_bytes
     tail_bytes = min(printed_bytes, size_bytes)
     log_file = pathlib.Path(path)
-    tail = _end_of(log_file, tail_bytes)
+    tail = _read_tail(log_file, tail_bytes)
     if len(tail) < tail_bytes:  # it was rotated in between
-        tail = _end_of(log_writer.rotated_path(log_file), tail_bytes - len(tail)) + tail
+        tail = _read_tail(log_writer.rotated_path(log_file), tail_bytes - len(tail)) + tail
     return tail, printed_bytes
 
 
@@ -264,7 +266,7 @@ def latest_run_lines(path: str, size_bytes: int) -> list[str]:
     return lines[1:] if printed_bytes >= size_bytes and len(lines) > 1 else lines
 
 
-def _end_of(path: pathlib.Path, size_bytes: int) -> bytes:
+def _read_tail(path: pathlib.Path, size_bytes: int) -> bytes:
     try:
         with path.open("rb") as file:
             file.seek(max(0, path.stat().st_size - size_bytes))

@@ -18,7 +18,7 @@ def replace(argv: Sequence[str], environment: Mapping[str, str]) -> None:
     """Replace this process's command line and whole environment, as /proc shows them. Raises `OSError` if the new
     command line or environment is longer than the original.
     """
-    argv_start, argv_end, environment_start, environment_end = _areas()
+    argv_start, argv_end, environment_start, environment_end = _argv_and_environ_bounds()
     os.environ.clear()  # until now, the C library has pointed into the area that is overwritten below
     os.environ.update(environment)
     _overwrite(argv_start, argv_end, argv)
@@ -27,11 +27,11 @@ def replace(argv: Sequence[str], environment: Mapping[str, str]) -> None:
 
 def is_replaceable() -> bool:
     """Return whether /proc reveals where the command line and the environment are. Emulators do not."""
-    areas = _areas()
+    areas = _argv_and_environ_bounds()
     return len(areas) == 4 and all(areas)
 
 
-def _areas() -> list[int]:
+def _argv_and_environ_bounds() -> list[int]:
     with open("/proc/self/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would unshare more memory
         fields = file.readall().rpartition(b")")[2].split()[_FIRST_FIELD - _FIELDS_BEFORE_STATE :]
     return list(map(int, fields[:4]))

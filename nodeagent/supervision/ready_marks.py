@@ -34,7 +34,7 @@ class Progress(msgspec.Struct, frozen=True):
     """The roles that are in a long stop."""
 
 
-class Marks:
+class ReadyMarkWriter:
     """Writes the marker files that tell other worker processes which roles of this process are ready."""
 
     def __init__(self, directory: pathlib.Path) -> None:

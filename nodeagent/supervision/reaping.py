@@ -36,7 +36,7 @@ async def run() -> None:
 
     def check() -> None:
         nonlocal waited
-        waited = reap(waited)
+        waited = reap_old_zombies(waited)
 
     await ticks.repeat(check, ROUND_S)
 
@@ -55,7 +55,7 @@ def reap_adopted() -> None:
                 os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG)
 
 
-def reap(waited: frozenset[int]) -> frozenset[int]:
+def reap_old_zombies(waited: frozenset[int]) -> frozenset[int]:
     """Reap the child processes that were already zombies at the previous periodic check, and return the pids of the
     new zombies. `waited` is the result of the previous call.
     """

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, memory_directory
-from nodeagent.supervision.active_state import Grant, Mode, State
+from nodeagent.supervision.active_state import Mode, ModeGrant, State
 
 DISK_EVERY_S = 300.0
 """How often a message goes to the disk anyway. Only a write reveals an exceeded quota or a broken disk."""
@@ -31,11 +31,11 @@ LOW_BYTES, LOW_INODES = 1024 * 1024, 16
 class Renewal(msgspec.Struct, frozen=True):
     """A later end for the lease of one grant."""
 
-    grant: Grant
+    grant: ModeGrant
     until_s: float
 
 
-def renew(node: pathlib.Path, role: str, stored: Grant, grant: Grant) -> bool:
+def try_renew_in_memory(node: pathlib.Path, role: str, stored: ModeGrant, grant: ModeGrant) -> bool:
     """Pass `grant` to an instance through memory, if it only extends the lease of `stored`, the grant on disk. Return
     False if the server agent must write the grant to the disk instead.
     """
@@ -54,13 +54,13 @@ class Channel:
 
     def __init__(self, server_directory: pathlib.Path, node: pathlib.Path) -> None:
         self._node = node
-        self._memory = memory_directory.for_renewals(server_directory)
+        self._memory = memory_directory.lease_renewal_directory(server_directory)
         self._renewal: Renewal | None = None
         """The last renewal that was read. It stays valid if its file is deleted."""
         self._written: State | None = None
         self._disk_written_s = -math.inf
 
-    def read_grant(self, role: str) -> Grant | None:
+    def read_grant(self, role: str) -> ModeGrant | None:
         """Return the instance's grant with the current end of its lease. Raises `OSError` like
         `active_state.read_grant`.
         """
@@ -108,12 +108,12 @@ class Channel:
 
     def _path(self, role: str, suffix: str) -> pathlib.Path | None:
         name = f"{self._node.name}@{role}.{suffix}"
-        return None if self._memory is None else active_state.path_in(self._memory, name)
+        return None if self._memory is None else active_state.cached_path(self._memory, name)
 
 
 def _write(path: pathlib.Path, data: bytes) -> bool:
     try:
-        memory_directory.make(path.parent)
+        memory_directory.create_unlistable(path.parent)
         atomic_file.replace(path.parent, path.name, data, durable=False)
     except OSError:
         return False

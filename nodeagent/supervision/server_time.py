@@ -51,7 +51,7 @@ class _Offset(msgspec.Struct):
     stepped_s: float = 0.0
     """How far the machine's clock has jumped since."""
 
-    def explains(self, seconds: float, now: float) -> bool:
+    def is_due_to_machine_clock(self, seconds: float, now: float) -> bool:
         """Return whether a new offset can be due to the machine's clock. A jump after a suspension changes no offset."""
         expected = (self.seconds, self.seconds - self.stepped_s)
         return any(abs(seconds - one) <= TOLERANCE_S + DRIFT * (now - self.at) for one in expected)
@@ -137,7 +137,7 @@ class PersistentClock(ServerClock):
         if abs(coordinator_wall - own) <= TOLERANCE_S:
             self._record = Record(coordinator_wall, None, procfs.boot_id(), coordinator_wall, accepted)
         elif coordinator_wall >= agreed - TOLERANCE_S and (
-            self._offset is None or self._offset.explains(coordinator_wall - own, now)
+            self._offset is None or self._offset.is_due_to_machine_clock(coordinator_wall - own, now)
         ):
             self._record = Record(
                 coordinator_wall, coordinator_wall - active_state.now_s(), procfs.boot_id(), agreed, accepted

@@ -2,7 +2,7 @@
 release 0.1.0.
 
 Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
-symbolic link of the same name. Before the owner's directory is deleted, `move_out` moves each linked file to
+symbolic link of the same name. Before the owner's directory is deleted, `move_shared_files_out` moves each linked file to
 another role. A shared file is therefore deleted only together with the last role that uses it.
 
 A program can create such a link too. A link therefore counts only if it belongs to root, or to the user who owns the
@@ -36,7 +36,7 @@ def links_into(state: pathlib.Path, owner: str) -> dict[pathlib.Path, int]:
     """
     folder, links = (state / owner).resolve(), {}
     for state_dir in sorted(state.glob("*")):
-        if state_dir.name != owner and not state_links.identity_behind(state_dir):
+        if state_dir.name != owner and not state_links.linked_state_name(state_dir):
             with contextlib.suppress(OSError), safe_files.open_folder(state_dir, state_dir) as opened:
                 for name in opened.names():
                     target, user = opened.read_link(name)
@@ -60,7 +60,7 @@ def find_shared(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]
     return links
 
 
-def move_out(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
+def move_shared_files_out(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
     """Move the shared files out of the state directory of the role `owner`, so that the directory can be deleted. A
     file is shared if another role has a symbolic link to it.
 
@@ -89,7 +89,7 @@ def move_out_of_removed(state: pathlib.Path, running: Collection[str]) -> None:
     targets = (link_target(path) for role in running for path in (state / role).glob("*"))
     owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}
     for owner in sorted(owners.difference(running)):
-        move_out(state, owner, running)
+        move_shared_files_out(state, owner, running)
 
 
 def replace_link(link: pathlib.Path, target: pathlib.Path) -> None:

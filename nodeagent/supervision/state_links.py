@@ -24,7 +24,7 @@ _TARGET = re.compile(r"\./([^/]+)/\.")
 """The spelling of the target tells these links from those of a user."""
 
 
-def identity_behind(path: pathlib.Path) -> str:
+def linked_state_name(path: pathlib.Path) -> str:
     """Return the name of the state directory to which `path` leads, or an empty string if `path` is not such a link."""
     try:
         match = _TARGET.fullmatch(os.readlink(path))  # noqa: PTH115 pathlib would normalise the target
@@ -35,7 +35,7 @@ def identity_behind(path: pathlib.Path) -> str:
 
 def links_to(state: pathlib.Path, identity: str) -> list[pathlib.Path]:
     """Return the links to one state directory."""
-    return [path for path in sorted(state.iterdir()) if identity_behind(path) == identity]
+    return [path for path in sorted(state.iterdir()) if linked_state_name(path) == identity]
 
 
 def last_names(state: pathlib.Path) -> dict[str, str]:
@@ -56,7 +56,7 @@ def record_names(state: pathlib.Path, roles: Mapping[str, str]) -> None:
         for identity, role in changed.items():
             for outdated in {*links_to(state, identity)} - {state / role}:
                 outdated.unlink()
-            if identity_behind(link := state / role) not in {"", identity}:
+            if linked_state_name(link := state / role) not in {"", identity}:
                 link.unlink()
             is_new_name = identity in known or not (state / identity).exists()
             if is_new_name and role not in roles and not os.path.lexists(link):
@@ -68,7 +68,7 @@ def record_names(state: pathlib.Path, roles: Mapping[str, str]) -> None:
 def create_directory(state: pathlib.Path, identity: str) -> pathlib.Path:
     """Create and return a state directory, in place of any link of that name. Raises `OSError` on failure."""
     folder = state / identity
-    if identity_behind(folder):
+    if linked_state_name(folder):
         folder.unlink(missing_ok=True)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     return folder

@@ -9,7 +9,7 @@ from nodeagent.supervision import ready_marks
 POLL_INTERVAL_S = 1.0  # each check reads a file of every worker process
 
 
-class Deadline:
+class DrainAwareDeadline:
     """A time limit that begins again for as long as a program below `nodes` is draining. `on_draining` is called once
     for each such program.
     """

@@ -148,7 +148,7 @@ class System:
         layout = settings.ServerDirectoryLayout(self.world.directory(name))
         try:
             identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
-            code, answer = control_client.ask(layout, identity.cluster, "status")
+            code, answer = control_client.request_with_code(layout, identity.cluster, "status")
         except errors.TiercastError:
             return {}
         found: dict[str, Any] = {} if code else msgspec.json.decode(answer)

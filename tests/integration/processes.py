@@ -25,7 +25,7 @@ def command(directory: pathlib.Path, *argv: str, **environment: str) -> effects.
 
 def marked(directory: pathlib.Path) -> tuple[int, ...]:
     """Pids of all that bear the mark of this node's directory."""
-    return tuple(process.pid for process in orphans.find(directory))
+    return tuple(process.pid for process in orphans.find_processes(directory))
 
 
 def runs(pid: int) -> bool:

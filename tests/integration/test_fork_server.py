@@ -71,7 +71,7 @@ def test_a_forked_worker_has_its_own_identity_and_outlives_the_fork_server(forks
         assert (stat.parent, stat.session) == (os.getpid(), worker.pid)
         expected = {"0": os.devnull, "1": first.log_path, "2": first.log_path}
         two_site_cluster.until(lambda: descriptors(worker.pid) == expected, "only its log is open")
-        assert orphans.find(pathlib.Path(first.directory)) == (worker,)
+        assert orphans.find_processes(pathlib.Path(first.directory)) == (worker,)
 
         os.kill(server, signal.SIGKILL)
         second = await forks.spawn(command(tmp_path, "second", "unknown"))
@@ -120,7 +120,7 @@ def test_loaded_code_is_outdated_after_an_upgrade_or_a_new_package(tmp_path):
     module.write_text("old")
 
     def loaded(since=sys.float_info.max):
-        return preload.LoadedCode([str(module)], [str(packages)], since)
+        return preload.LoadedCodeSnapshot([str(module)], [str(packages)], since)
 
     code = loaded()
     assert not code.is_outdated()

@@ -131,7 +131,7 @@ async def test_a_job_that_follows_a_group_runs_only_while_its_instance_is_active
     def become(mode):
         worker = tmp_path / "nodes" / "db1"
         worker.mkdir(parents=True, exist_ok=True)
-        active_state.write_grant(worker, "db1", active_state.Grant(mode))
+        active_state.write_grant(worker, "db1", active_state.ModeGrant(mode))
         active_state.write_state(worker, "db1", active_state.State(mode, active_state.own_process()))
 
     async with nodes.Node(tmp_path, CATALOGUE).life() as node:

@@ -220,8 +220,8 @@ async def test_leftovers_are_found_by_their_record_where_they_bear_no_mark(tmp_p
     one = launcher.LinuxLauncher()
     process = one.spawn(processes.command(tmp_path, "sh", "-c", "sleep 1000 & wait"))
     other = one.spawn(processes.command(tmp_path, "sleep", "1000"))
-    orphans.record(tmp_path, "web1", process)
-    orphans.record(tmp_path, "web2", other)
+    orphans.record_main_process(tmp_path, "web1", process)
+    orphans.record_main_process(tmp_path, "web2", other)
     assert process in orphans.kill_all(tmp_path, "web1")
     await one.wait(process)
     assert one.alive(other)
@@ -234,7 +234,9 @@ async def test_leftovers_are_found_by_their_record_where_they_bear_no_mark(tmp_p
 async def test_a_record_of_another_process_with_the_same_pid_ends_nobody(tmp_path: pathlib.Path) -> None:
     one = launcher.LinuxLauncher()
     process = one.spawn(processes.command(tmp_path, "sleep", "1000"))
-    orphans.record(tmp_path, "web1", msgspec.structs.replace(process, start_ticks=process.start_ticks - 1))
+    orphans.record_main_process(
+        tmp_path, "web1", msgspec.structs.replace(process, start_ticks=process.start_ticks - 1)
+    )
     (tmp_path / orphans.RECORDS / "web2.json").write_text("torn", encoding="utf-8")
     assert orphans.kill_all(tmp_path) == ()
     assert one.alive(process)

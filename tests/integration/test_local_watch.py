@@ -26,7 +26,7 @@ EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "local_watch.py"
 
 def view(revision: int, **roles: str) -> local_view.LocalView:
     seen = {
-        names.RoleName(name): local_view.SeenRole(kind, f"{name}@n1", "10.2.0.11", {})
+        names.RoleName(name): local_view.LocalRole(kind, f"{name}@n1", "10.2.0.11", {})
         for name, kind in roles.items()
     }
     return local_view.LocalView(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", seen)

@@ -207,12 +207,12 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
         active_state.write_grant(
             node.layout.nodes,
             testing.ROLE,
-            active_state.Grant(active_state.Mode.ACTIVE, boot_id=procfs.boot_id()),
+            active_state.ModeGrant(active_state.Mode.ACTIVE, boot_id=procfs.boot_id()),
         )
         node.start({**plain, "standby": ["sleep", "2000"], "lease": "20s"})
         assert node.change(plain) == "hot"
         active_state.write_grant(
-            node.layout.nodes, testing.ROLE, active_state.Grant(active_state.Mode.STOPPED)
+            node.layout.nodes, testing.ROLE, active_state.ModeGrant(active_state.Mode.STOPPED)
         )
         time.sleep(3 * activity.POLL_INTERVAL_S)  # in which it would have ended
         assert node.report().health is role.Health.HEALTHY
@@ -223,7 +223,7 @@ def test_a_switchover_is_not_attributed_to_the_parameters_of_the_instance(tmp_pa
 
         def grant(mode: active_state.Mode) -> None:
             active_state.write_grant(
-                node.layout.nodes, testing.ROLE, active_state.Grant(mode, boot_id=procfs.boot_id())
+                node.layout.nodes, testing.ROLE, active_state.ModeGrant(mode, boot_id=procfs.boot_id())
             )
 
         def reasons() -> list[str]:

@@ -370,7 +370,7 @@ async def test_a_daemon_without_a_trace_is_found_by_its_subreaper_where_there_ar
     waited: frozenset[int] = frozenset()
     for _ in range(2):  # who has ended and has no other parent is reaped in the second round
         assert procfs.stat(pid) is not None
-        waited = reaping.reap(waited)
+        waited = reaping.reap_old_zombies(waited)
     assert procfs.stat(pid) is None
 
 
@@ -388,7 +388,7 @@ async def test_a_stopped_program_leaves_no_zombie_that_a_pid_file_could_name(
 @asynchronous
 async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path: pathlib.Path) -> None:
     (tmp_path / "nodes" / "db").mkdir(parents=True)
-    marks, version = ready_marks.Marks(tmp_path / "nodes" / "db"), names.Version(1, 1)
+    marks, version = ready_marks.ReadyMarkWriter(tmp_path / "nodes" / "db"), names.Version(1, 1)
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms"))
         ack = await node.reaches("accepted", "refused", "waits_for")
@@ -404,8 +404,8 @@ async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path
 @asynchronous
 async def test_the_long_stop_of_a_dependency_does_not_count_against_a_start(tmp_path: pathlib.Path) -> None:
     folder, version, own = tmp_path / "nodes" / "db", names.Version(1, 1), procfs.stat("self")
-    orphans.record(folder, "db", process_tree.identify(own))
-    marks, checks = ready_marks.Marks(folder), tmp_path / "checks"
+    orphans.record_main_process(folder, "db", process_tree.identify(own))
+    marks, checks = ready_marks.ReadyMarkWriter(folder), tmp_path / "checks"
     marks.publish([], ready_marks.Progress(version, draining=("db",)))
     check = ["sh", "-c", f"echo >> {checks}"]
     async with nodes.Node(tmp_path).life() as node:

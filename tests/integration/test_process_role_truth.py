@@ -236,7 +236,9 @@ async def test_roles_of_one_worker_process_stop_in_the_reverse_of_their_start_or
         )
 
     (tmp_path / "nodes" / "a").mkdir(parents=True)
-    ready_marks.Marks(tmp_path / "nodes" / "a").publish(["db"], ready_marks.Progress(names.Version(1, 1)))
+    ready_marks.ReadyMarkWriter(tmp_path / "nodes" / "a").publish(
+        ["db"], ready_marks.Progress(names.Version(1, 1))
+    )
     async with nodes.Node(tmp_path).life() as node:
         node.take(program("db", 0), program("shop", 0.3, start_after=["db"]))
         await node.reaches("ready")

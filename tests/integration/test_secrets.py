@@ -304,7 +304,13 @@ def test_a_role_that_moves_takes_its_secret_along_and_the_old_server_deletes_it(
         "  pgn: {like: pg}\n", ""
     )
     assert apply(world, moved).code == 0
-    file = memory_directory.find(world.directory("n1")) / "client" / "files" / "current" / "db"
+    file = (
+        memory_directory.ensure_secrets_directory(world.directory("n1"))
+        / "client"
+        / "files"
+        / "current"
+        / "db"
+    )
     assert (file.read_text(), file.owner(), file.stat().st_mode & 0o777) == (password(4), "nobody", 0o400)
     two_site_cluster.until(
         lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy"

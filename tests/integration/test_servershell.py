@@ -83,7 +83,7 @@ class Server:
         self.process.wait()
 
     def status(self) -> dict[str, object]:
-        code, answer = control_client.ask(self.layout, self.cluster, "status")
+        code, answer = control_client.request_with_code(self.layout, self.cluster, "status")
         assert not code
         found: dict[str, object] = json.loads(answer)
         return found
@@ -112,7 +112,7 @@ def server(tmp_path: pathlib.Path) -> Iterator[Server]:
         yield made
     finally:
         if made.process is not None and made.process.poll() is None:
-            control_client.ask(made.layout, made.cluster, "stop")
+            control_client.request_with_code(made.layout, made.cluster, "stop")
             made.process.wait(DEADLINE_S)
 
 
@@ -186,7 +186,7 @@ def test_a_node_that_was_never_recorded_is_ended_before_another_is_started(serve
     after = server.pids()
     assert after[victim] not in (0, before[victim])
     assert not alive(before[victim])
-    marked = orphans.find(server.layout.nodes / victim)
+    marked = orphans.find_processes(server.layout.nodes / victim)
     assert [process.pid for process in marked] == [after[victim]]
 
 
@@ -198,7 +198,7 @@ def test_a_node_that_cannot_be_recorded_does_not_run(server: Server) -> None:
     blocked.mkdir()
     os.kill(before[victim], signal.SIGKILL)
     until(lambda: server.status()["outcome"] == "failed", "it is said")
-    until(lambda: not orphans.find(directory), "nothing of it runs")
+    until(lambda: not orphans.find_processes(directory), "nothing of it runs")
     blocked.rmdir()
     until(lambda: server.status()["level"] == "ready", "ready once it can be recorded")
 
@@ -224,7 +224,7 @@ def test_sigterm_leaves_the_nodes_running_and_stop_ends_them(server: Server) -> 
     assert greeting(9601) == "hi 1 from hello1 revision 1"
     server.start()
     until(lambda: server.pids() == before, "adopted")
-    control_client.ask(server.layout, server.cluster, "stop")
+    control_client.request_with_code(server.layout, server.cluster, "stop")
     assert server.process.wait(DEADLINE_S) == 0
     assert not [pid for pid in before.values() if alive(pid)]
 
@@ -345,7 +345,7 @@ def test_a_damaged_body_is_set_aside_and_never_run(tmp_path: pathlib.Path) -> No
         assert made.status()["nodes"] == []
         assert body.with_name(body.name + ".damaged").exists()
     finally:
-        control_client.ask(made.layout, made.cluster, "stop")
+        control_client.request_with_code(made.layout, made.cluster, "stop")
         assert made.process is not None
         made.process.wait(DEADLINE_S)
 

@@ -32,7 +32,7 @@ def test_programs_stop_with_their_own_signal_and_in_their_order(tmp_path, monkey
         stopped = test_servershell.ask_to_stop(server)
         assert stopped.returncode == 0, stopped.stderr
         assert journal.read_text().split() == ["shop", "db"]
-        assert not [one for folder in server.layout.nodes.iterdir() for one in orphans.find(folder)]
+        assert not [one for folder in server.layout.nodes.iterdir() for one in orphans.find_processes(folder)]
         assert "nothing to stop" in test_servershell.ask_to_stop(server).stderr
     finally:
         server.kill()
@@ -48,7 +48,9 @@ def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, m
     server, copy = (test_servershell.Server(tmp_path / name) for name in ("c1", "copy"))
 
     def processes(one):
-        return {process for folder in one.layout.nodes.iterdir() for process in orphans.find(folder)}
+        return {
+            process for folder in one.layout.nodes.iterdir() for process in orphans.find_processes(folder)
+        }
 
     server.start()
     try:

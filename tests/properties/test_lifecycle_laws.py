@@ -36,7 +36,7 @@ class AnyHistory(RuleBasedStateMachine):
     def feed(self, event: events.Input) -> None:
         for act in self.machine.handle(event, self.now):
             match act:
-                case events.Acked(ack=ack):
+                case events.AckReady(ack=ack):
                     self.ack = ack
                 case events.Start(name=name) | events.Apply(name=name) | events.Stop(name=name):
                     assert name not in self.in_progress

@@ -55,7 +55,7 @@ class AnyOrder(RuleBasedStateMachine):
     def to_host(self, event):
         for output in self.host.handle(event, self.now):
             match output:
-                case events.Acked(ack):
+                case events.AckReady(ack):
                     self.ack = ack.roles[0] if ack.roles else None
                 case events.Start(_, wanted):
                     self.start(msgspec.convert(wanted.params, process_params.ProcessParams))

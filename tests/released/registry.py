@@ -354,7 +354,7 @@ _JSON: dict[str, Any] = {
     "promotion request": promotion.Request,
     "promotion response": promotion.Response,
     "active instances as role hosts read them": dict[str, active_references.ActiveInstance],
-    "grant of a role": active_state.Grant,
+    "grant of a role": active_state.ModeGrant,
     "state of a role": active_state.State,
     "renewal of a lease": renewals.Renewal,
     "marker of a role's data": instance_data.MarkerFile,

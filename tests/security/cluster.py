@@ -169,7 +169,7 @@ class Cluster:
         """Of n1, its nodes wanted and running as far as it knows."""
         me = subscriber.Me(CLUSTER, KINDS.SHELL, "", sid("n1"))
         made = core.Shell(me, self.own("n1"), self.body_cache(), 1, ())
-        made.handle(shell_events.Begin(), 0.0)
+        made.handle(shell_events.AdoptionFinished(), 0.0)
         return made
 
     # --- what a child says ----------------------------------------------------------------------------------------

@@ -167,7 +167,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
         for output in cluster.hear(
             served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, reported)
         ):
-            if isinstance(output, shell_events.RaiseBoot):
+            if isinstance(output, shell_events.RaiseBootCounter):
                 assert output.known <= known + limits.BOOTS_AT_ONCE
                 known = output.known + 1
                 served.set_boot(known)

@@ -46,7 +46,7 @@ class Attack:
                     self.perform(self.machine.handle(events.StoreResult(ticket), self.now))
                 case events.Dial(dial):
                     self.dials.append(dial)
-                case shell_events.RaiseBoot(known):
+                case shell_events.RaiseBootCounter(known):
                     self.raised.append(known)
                     assert isinstance(self.machine, core.Shell)
                     self.perform(self.machine.set_boot(known + 1))

@@ -58,14 +58,14 @@ class Server:
         assert self.process is not None
         if self.process.poll() is None:
             try:
-                control_client.ask(self.layout, self.made.cluster, "stop")
+                control_client.request_with_code(self.layout, self.made.cluster, "stop")
                 self.process.wait(DEADLINE_S)
             except Exception:
                 self.process.kill()
                 raise
 
     def ready(self) -> bool:
-        code, answer = control_client.ask(self.layout, self.made.cluster, "status")
+        code, answer = control_client.request_with_code(self.layout, self.made.cluster, "status")
         return not code and msgspec.json.decode(answer)["level"] == "ready"
 
     def pids(self) -> list[int]:
@@ -102,7 +102,10 @@ class Server:
         path = self.layout.socket(control_socket.NAME)
         for verb in ("rotate-ca", "rotate-keys"):
             control_socket.send_request(path, control_socket.ControlRequest(verb))
-        assert control_client.ask(self.layout, self.made.cluster, "renew", b"new key") == ("", b"")
+        assert control_client.request_with_code(self.layout, self.made.cluster, "renew", b"new key") == (
+            "",
+            b"",
+        )
         until(lambda: self._rotated(path), "another key of the server, and nothing under way")
         self.remember("after")
         assert len({tuple(spellings) for spellings in self._keys.values()}) == len(self._keys)

@@ -113,9 +113,9 @@ def mark(server):
 
 
 def record_stop(server):
-    assert instance_data.read_stop(server.state) is None
-    instance_data.write_stop(server.state, instance_data.PlannedStop())
-    instance_data.write_stop(server.state, None)
+    assert instance_data.read_planned_stop(server.state) is None
+    instance_data.write_planned_stop(server.state, instance_data.PlannedStop())
+    instance_data.write_planned_stop(server.state, None)
 
 
 def migrate(server):
@@ -139,7 +139,7 @@ def upload(server):
         partial.open("w+b") as file,
         exec_upload._open_directory(server.state, pathlib.Path("data"), 0o644) as folder,
     ):
-        exec_upload._publish(file, partial, folder, "file", 0o644)
+        exec_upload._move_to_destination(file, partial, folder, "file", 0o644)
 
 
 def check_command(server):
@@ -158,7 +158,7 @@ def render(server):
 
 
 def delete(server):
-    clean.clean(server.layout, "shop", frozenset(), sure=True)
+    clean.delete_removed_role_data(server.layout, "shop", frozenset(), sure=True)
     assert not server.state.exists()
 
 
@@ -181,7 +181,7 @@ OPERATIONS = {
     render: ("data", "data/file", "data/.file.reload", "data/.file.4194305.new"),
     check_command: ("data", "data/file"),
     delete: (*FOLDERS, "data"),
-    lambda server: leave_system.remove(server.layout.state): ("data",),
+    lambda server: leave_system.remove_path(server.layout.state): ("data",),
 }
 CASES = [
     pytest.param(operation, name, id=f"{operation.__name__}-{name}")
@@ -289,7 +289,7 @@ def test_a_program_cannot_claim_the_files_of_a_removed_role(server):
     os.lchown(server.state / "wages", USER.pw_uid, USER.pw_gid)
     shared_data.move_out_of_removed(server.layout.state, {"shop"})
     with pytest.raises(errors.InUseError, match="shop/wages"):
-        clean.clean(server.layout, "payroll", frozenset(), sure=True)
+        clean.delete_removed_role_data(server.layout, "payroll", frozenset(), sure=True)
     assert (server.state / "wages").is_symlink()
 
 

@@ -45,5 +45,5 @@ async def test_unassigned_revoked_and_expired_servers_get_no_report(name, record
     )
     admission = server.made.admissions[cluster.sid(record_of)].raw
     with contextlib.suppress(errors.UnreachableError if is_allowed else errors.NotAllowedError):
-        await directory.Directory(server.shell, None, None).serve_peer(stream, admission)
+        await directory.ServiceDirectory(server.shell, None, None).serve_peer(stream, admission)
     assert (b"shop" in stream.sent, server.shell.observers) == (is_allowed, 0)

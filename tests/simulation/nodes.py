@@ -71,7 +71,7 @@ class NodeProcess(process.Process):
             case follower.Restart(name, link, number):
                 self.act(self._roles.handle(events.Restart(name), self.now))
                 self.act(self.machine.answer(link, number, ""))
-            case events.Acked(ack):
+            case events.AckReady(ack):
                 self.act(self.machine.report(ack, self.now))
             case (
                 events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.NotifyConfigured()

@@ -82,11 +82,11 @@ class ShellProcess(process.Process):
                 self._server.signal(name, target, signal)
             case events.NodeGone(name):
                 self._server.memory.pop(name, None)
-            case events.RaiseBoot(known):
+            case events.RaiseBootCounter(known):
                 self._raise_boot(known + 1)
             case events.UnconfirmedStarted(version):
                 self._begin_unconfirmed(version)
-            case events.SaveRunning(kept):
+            case events.SaveRunningRevision(kept):
                 self._ledger.record_running(kept)
             case events.ReadClock():
                 self.call(_NodeInput(events.WallClock(self.now), self.machine))
@@ -186,7 +186,7 @@ class Server:
         for pid, node in self.nodes.items():
             self.shell.call(_NodeInput(events.NodeAdopted(node.spec.identity.node, self._process(pid)), made))
         self.shell.feed(hop.Tick())
-        self.shell.call(_NodeInput(events.Begin(), made))
+        self.shell.call(_NodeInput(events.AdoptionFinished(), made))
 
     def _tell(self, event: events.NodeInput) -> None:
         shell = self.shell

@@ -29,7 +29,7 @@ from coordinator.propagation.failover import (
 from coordinator.propagation.protocol import activity
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.supervision import active_state
-from nodeagent.supervision.active_state import Grant, Mode
+from nodeagent.supervision.active_state import Mode, ModeGrant
 from tests.support import builders
 
 MIC = records.COORDINATOR
@@ -277,7 +277,7 @@ class Server:
 
     def grant(self, order):
         until_s = 0.0 if math.isinf(order.until_s) else order.until_s
-        grant = Grant(
+        grant = ModeGrant(
             Mode(order.mode), order.follows, until_s, self.boot_id, order.fence, order.handover, order.spare,
             order.marker, order.lease_s,
         )  # fmt: skip

@@ -87,7 +87,7 @@ class Agent:
         self.is_switched_off = False
         self.target = self.pointer = self.shop = self.reported = self.ack = None
         self.unconfirmed = revert_timer.RevertTimer(None)
-        self.deferral = deferral.Deferral()
+        self.deferral = deferral.PendingRestart()
         self.speaks = messages.PROTOCOL
         self.ready_at = 0.0
         self.failing_roles = ()

@@ -60,7 +60,7 @@ class Execution:
             return _replace(run, result=job_messages.FAILED, detail=detail), b""
         async with anyio.create_task_group() as tasks:
             with self._scope:
-                if obstacle := await following.obstacle(self._nodes, params.follows):
+                if obstacle := await following.reason_not_to_run(self._nodes, params.follows):
                     return _replace(run, result=obstacle[0], detail=obstacle[1]), b""
                 self.program.run_variables = variables
                 if params.follows:
@@ -121,7 +121,9 @@ class Execution:
             await startup.run_hook(target, params.pre_start, "pre_start", start_timeout_s)
         self._process = self._context.launcher.spawn(target.command(params.command))
         with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
-            orphans.record(pathlib.Path(self._context.node_directory), self._context.role, self._process)
+            orphans.record_main_process(
+                pathlib.Path(self._context.node_directory), self._context.role, self._process
+            )
         ended = await self._context.launcher.wait(self._process)
         self._process = None
         return ended.status

@@ -15,7 +15,7 @@ DECISION_S = 120.0  # a server that has just started, or a failover in progress,
 POLL_S = 0.5
 
 
-async def obstacle(nodes: pathlib.Path, instance: str | None) -> tuple[str, str] | None:
+async def reason_not_to_run(nodes: pathlib.Path, instance: str | None) -> tuple[str, str] | None:
     """Return None if the job may run. Otherwise, return the result of the run and the reason.
 
     `instance` is the role on this server that the job follows; see `PlacedRole.followed`.

@@ -79,7 +79,7 @@ class JobRole:
                 wanted.check()
                 await file_check.validate_files(wanted)
         except OSError as error:
-            refusal = startup.write_refusal(error)
+            refusal = startup.write_failure_error(error)
             return role.Refused(refusal.code, refusal.detail)
         except role.RoleRefusedError as refusal:
             return role.Refused(refusal.code, refusal.detail)

@@ -80,7 +80,7 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
                 )
         super().__post_init__()
         if self.follows is not None:
-            self.stop.check_short("follows")
+            self.stop.check_timeout_for_failover("follows")
         if self.schedule is not None:
             schedules.check(self.schedule)
         elif self.catch_up or units.parse_duration_s(self.spread):

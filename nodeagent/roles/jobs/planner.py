@@ -50,7 +50,7 @@ class Planner:
         if key != self.record.schedule or moved:
             self.record = _replace(self.record, schedule=key, covered=now)
         self._schedule, self._catch_up = schedule, catch_up
-        self._show_next_run()
+        self._update_next_run_time()
 
     def start_next(
         self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
@@ -113,7 +113,7 @@ class Planner:
                 self._update(skipped=now)
             covered = now
         self.record = _replace(self.record, covered=covered)
-        self._show_next_run()
+        self._update_next_run_time()
         return trigger
 
     def _handled_until(self, now: float) -> float:
@@ -132,7 +132,7 @@ class Planner:
         covered = self.record.covered if self.record.covered <= latest else now
         return max([covered, *(time for time in started if time <= latest)])
 
-    def _show_next_run(self) -> None:
+    def _update_next_run_time(self) -> None:
         due = None if self._schedule is None else self._schedule.next_after(self.record.covered)
         self._update(next_run=due or 0.0)
 

@@ -60,12 +60,12 @@ class Schedule(msgspec.Struct, frozen=True):
     def next_after(self, wall: float) -> float | None:
         """Return the first due time after `wall`, in seconds since 1970, or None if there is none."""
         start = dt.datetime.fromtimestamp(wall - self.offset_s, self.zone)
-        times = cronsim.CronSim(_for_library(self.expression), start)
+        times = cronsim.CronSim(_normalize_for_cronsim(self.expression), start)
         # In an hour that is repeated, the library first returns times from the earlier of the two hours.
         return next((due for time in times if (due := time.timestamp() + self.offset_s) > wall), None)
 
 
-def _for_library(expression: str) -> str:
+def _normalize_for_cronsim(expression: str) -> str:
     """Expand a shorthand, and write Sunday as 7 at the end of a range, where the library would read it as 0."""
     *fields, weekdays = _SHORTHANDS.get(expression, expression).split() or [""]
     return " ".join((*fields, _TO_SUNDAY.sub(r"\1-7", weekdays)))
@@ -102,11 +102,11 @@ def _problem(expression: str) -> str:
         return ""
     for position, field in enumerate(expression.split()):
         if not _is_valid(" ".join(field if other == position else "*" for other in range(5))):
-            return _wrapping_range(position, field) or _RULES[position]
+            return _explain_reversed_range(position, field) or _RULES[position]
     return "the given day does not exist in the given month"
 
 
-def _wrapping_range(position: int, field: str) -> str:
+def _explain_reversed_range(position: int, field: str) -> str:
     """Explain the first range in a field whose end comes before its start, or return an empty string."""
     names, (lowest, highest) = _NAMES.get(position, ()), _BOUNDS[position]
     for item in field.upper().split(","):
@@ -139,7 +139,7 @@ def find_warnings(expression: str) -> Iterator[tuple[str, str]]:
             f'to run the job once in such an hour, write "0 {" ".join(fields[1:])}"',
         )
     for position, field in enumerate(fields):
-        yield from _uneven_steps(position, field)
+        yield from _uneven_step_warnings(position, field)
     if not day.startswith("*") and not weekday.startswith("*"):
         yield (
             f"the schedule runs the job on day {day} of the month and also on every weekday {weekday}, not only when both match",
@@ -147,7 +147,7 @@ def find_warnings(expression: str) -> Iterator[tuple[str, str]]:
         )
 
 
-def _uneven_steps(position: int, field: str) -> Iterator[tuple[str, str]]:
+def _uneven_step_warnings(position: int, field: str) -> Iterator[tuple[str, str]]:
     (lowest, highest), (unit, period) = _BOUNDS[position], _UNITS[position]
     for item in field.split(","):
         values, _, step = item.partition("/")

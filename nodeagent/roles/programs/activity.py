@@ -89,15 +89,15 @@ class ModeController:
         self._group = 0
         """The process group of the running program."""
         self._marked: int | None = None
-        self._replication = mode_tracker.Replication(active_state.now_s())
+        self._replication = mode_tracker.SyncCheckTracker(active_state.now_s())
         self._spawned_s = self._ready_s = 0.0
         """When the running program was started, and when it first became ready."""
         self._is_interrupted = interrupted is not None
         """Whether the program's last run as the active instance ended without a request."""
-        self._planned = None if present == ACTIVE else instance_data.read_stop(self._directory)
+        self._planned = None if present == ACTIVE else instance_data.read_planned_stop(self._directory)
         """The role's last planned stop, until the program has been ready again."""
         context = hands.now().context
-        self._files = data_watch.DataWatch(self._node, context.role)
+        self._files = data_watch.DataRegressionDetector(self._node, context.role)
         self._regression_s = 0.0
         """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
         self._blocked_s = 0.0
@@ -135,7 +135,7 @@ class ModeController:
         """
         if self.current_mode.mode is Mode.STANDBY and params.standby is not None:
             return self._command(params.standby)
-        return self._with_fence(self._control.now().command(params.command))
+        return self._with_fence_environment(self._control.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
         """Return the health of a role that has standbys, based on the program's own health in `report`. A standby
@@ -143,7 +143,7 @@ class ModeController:
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
-        if self.current_mode == STOPPED and (self._lacks_data() or self._is_doubted()):
+        if self.current_mode == STOPPED and (self._lacks_data() or self._has_suspect_data()):
             detail = (
                 "the data of this instance is missing or outdated, so the instance does not become active"
             )
@@ -164,7 +164,7 @@ class ModeController:
             return role.Report(
                 role.Health.HEALTHY, role.STANDBY, f"{follows}, synced" if has_check else follows
             )
-        if self._exemption() == standby.NEW_SECRET:
+        if self._sync_exemption_reason() == standby.NEW_SECRET:
             detail = f"{follows}, not synced until both instances have the new secret"
             return role.Report(role.Health.HEALTHY, role.STANDBY, detail)
         lag_s, cause = self._replication.lag_s(active_state.now_s()), self._detail and f": {self._detail}"
@@ -175,7 +175,7 @@ class ModeController:
             return role.Report(role.Health.DEGRADED, "not_synced", f"{follows}, but is out of sync{cause}")
         return role.Report(role.Health.HEALTHY, role.STANDBY, f"{follows}, not synced")
 
-    def _exemption(self) -> str:
+    def _sync_exemption_reason(self) -> str:
         return "" if self._tracker.grant is None else self._tracker.grant.excuse
 
     def _lacks_data(self) -> bool:
@@ -191,7 +191,7 @@ class ModeController:
         current = self._control.now()
         return instance_data.InstanceData(self._directory, current.params.directory, current.data_directory)
 
-    def _is_doubted(self) -> bool:
+    def _has_suspect_data(self) -> bool:
         """Return whether the data of the chosen instance has regressed, and has not been found current since."""
         grant = self._tracker.grant
         if not self._regression_s or grant is None or grant.marker is None:
@@ -209,7 +209,7 @@ class ModeController:
 
     # --- calls from the role ----------------------------------------------------------------------------------------
 
-    async def inspect_data(self) -> None:
+    async def detect_data_regression(self) -> None:
         """Find out whether the data of the stopped program is older than it was when the program last ran."""
         regression_s, words = self._measure_regression(), self._control.now().params.position
         stopped_at = None if self._planned is None else self._planned.position
@@ -227,24 +227,24 @@ class ModeController:
     def enter_initial_mode(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
         wanted = self._desired_mode() if self._write_state(Mode.CHANGING) else STOPPED
-        self._enter(wanted if self._prepare(wanted) else STOPPED)
+        self._enter_mode(wanted if self._prepare_for_mode(wanted) else STOPPED)
         return self.current_mode != STOPPED
 
     async def run(self) -> None:
         """Change the instance's mode whenever the server agent's instruction (the grant) requires it. Runs until
-        cancelled, or until `stop_following` is called.
+        cancelled, or until `stop_following_grants` is called.
         """
         with self._scope:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._enforce_lease)
                 await self._follow_grants()
 
-    def check_data(self) -> None:
+    def check_data_before_start(self) -> None:
         """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
         self._regression_s, self._is_starting = self._regression_s or self._measure_regression(), True
         self._data().restore_marker_copy()
         if self.current_mode == ACTIVE:
-            if self._lacks_data() or self._is_doubted():
+            if self._lacks_data() or self._has_suspect_data():
                 raise OSError("the data of the program is missing or outdated")
         elif self._regression_s > STANDBY_REGRESSION_S:
             self._data().unmark()
@@ -254,7 +254,7 @@ class ModeController:
     def on_spawned(self, process: effects.ProcessId) -> None:
         """Record the program's process, which is the leader of its process group."""
         self._group, self._spawned_s, self._ready_s = process.pid, active_state.now_s(), 0.0
-        self._set_timer()
+        self._arm_lease_timer()
         self._regression_s, self._blocked_s, self._is_starting = 0.0, 0.0, False
         self._files.reset_baseline(self._data())
         self._wake.set()
@@ -280,7 +280,7 @@ class ModeController:
         """
         self._wake.set()
         self._group, self._ready_s, self._position = 0, 0.0, mode_tracker.UNKNOWN_POSITION
-        self._replication = mode_tracker.Replication(active_state.now_s())
+        self._replication = mode_tracker.SyncCheckTracker(active_state.now_s())
         self._is_ending, self._is_hanging = requested and not is_hung, False
         if self.current_mode != ACTIVE:
             return False
@@ -294,7 +294,7 @@ class ModeController:
             self._forget_planned_stop()  # this stop is the more recent one
         return self._is_interrupted and self._tracker.record_crash()
 
-    def stop_following(self) -> None:
+    def stop_following_grants(self) -> None:
         """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
         last lease expires.
         """
@@ -303,7 +303,7 @@ class ModeController:
 
     def detach(self) -> None:
         """Stop reacting to the server agent's instructions (grants), and let the program run without a lease."""
-        self.stop_following()
+        self.stop_following_grants()
         self._timer.cancel()
 
     async def on_stopped(self, stop_s: float = 0.0) -> None:
@@ -324,12 +324,12 @@ class ModeController:
 
     def _record_planned_stop(self, position: int | None) -> None:
         self._planned = instance_data.PlannedStop(self._stop_problem, position)
-        instance_data.write_stop(self._directory, self._planned)
+        instance_data.write_planned_stop(self._directory, self._planned)
 
     def _forget_planned_stop(self) -> None:
         if self._planned is not None:
             self._planned = None
-            instance_data.write_stop(self._directory, None)
+            instance_data.write_planned_stop(self._directory, None)
 
     # --- following the grant ----------------------------------------------------------------------------------------
 
@@ -346,11 +346,13 @@ class ModeController:
                 if active_state.now_s() >= self._files.due_s:
                     self._sample_files()
                 if wanted == ACTIVE:
-                    self._prepare(wanted)  # a program that was already running gets its fencing number here
+                    self._prepare_for_mode(
+                        wanted
+                    )  # a program that was already running gets its fencing number here
                     self._note_readiness()
                 elif self._tracker.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
-                    await self._check_unless_changed()
+                    await self._run_checks_until_mode_change()
                 if self._write_state(wanted.mode) and self._is_settled():
                     await self._sleep_until(
                         self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S
@@ -365,9 +367,11 @@ class ModeController:
         if self.current_mode != ACTIVE:
             return self.current_mode != STOPPED
         stop_s = units.parse_duration_s(self._control.now().params.stop.timeout)
-        return bool(
-            self._ready_s
-        ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._tracker.stop_at_s(stop_s)
+        return (
+            bool(self._ready_s)
+            and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S
+            < self._tracker.latest_stop_start_s(stop_s)
+        )
 
     async def _sleep_until(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
@@ -410,7 +414,7 @@ class ModeController:
         with contextlib.closing(watch):
             while True:
                 self._read_grant()
-                self._set_timer()
+                self._arm_lease_timer()
                 left_s = self._tracker.lease_s - mode_tracker.MARGIN_S - active_state.now_s()
                 pause_s = (
                     RENEWAL_POLLS if self._may_be_active and left_s < math.inf else SETTLED_POLL_FACTOR
@@ -422,7 +426,7 @@ class ModeController:
                     pause_s = POLL_INTERVAL_S
                 await watch.wait(pause_s)
 
-    def _set_timer(self) -> None:
+    def _arm_lease_timer(self) -> None:
         try:
             self._timer.set(self._tracker.lease_s if self._may_be_active else math.inf, self._group)
         except OSError as error:
@@ -449,14 +453,14 @@ class ModeController:
         stop_s = units.parse_duration_s(params.stop.timeout)
         wanted = self._tracker.desired_mode(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
         is_running = self._may_be_active and self._group
-        if wanted == ACTIVE and not is_running and (self._lacks_data() or self._is_doubted()):
+        if wanted == ACTIVE and not is_running and (self._lacks_data() or self._has_suspect_data()):
             return STOPPED
         return wanted
 
     async def _change_mode(self, wanted: InstanceMode) -> None:
         current = self._control.now()
         if self.current_mode == STOPPED:
-            await self.inspect_data()
+            await self.detect_data_regression()
         if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
             return  # the voters would believe the outdated state file
         if self._desired_mode() != wanted:
@@ -466,8 +470,8 @@ class ModeController:
             current.params.promote if self.current_mode.mode is Mode.STANDBY and wanted == ACTIVE else None
         )
         if self.current_mode == STOPPED:
-            if self._prepare(wanted):
-                self._enter(wanted)
+            if self._prepare_for_mode(wanted):
+                self._enter_mode(wanted)
                 self._control.start()
             else:
                 self._write_state(Mode.STOPPED)
@@ -486,12 +490,12 @@ class ModeController:
         From the first attempt on, the instance is treated as active, because even a failed `promote` may have had
         an effect.
         """
-        if not self._prepare(ACTIVE):
+        if not self._prepare_for_mode(ACTIVE):
             return
         while self._failed < PROMOTE_TRIES and self._desired_mode() == ACTIVE:
             self.problem = (await self._run(words))[0]
             if not self.problem:
-                self._enter(ACTIVE)
+                self._enter_mode(ACTIVE)
                 self._blocked_s = 0.0
                 return
             self._failed += 1
@@ -526,13 +530,13 @@ class ModeController:
                 safe_files.remove(self._directory / active_state.RUNNING, self._directory)
         self._may_be_active, self._marked = False, None
         self._timer.cancel()
-        self._enter(STOPPED)
+        self._enter_mode(STOPPED)
 
-    def _enter(self, part: InstanceMode) -> None:
+    def _enter_mode(self, part: InstanceMode) -> None:
         self._tracker.enter(part)
         self.problem, self._detail, self._failed = "", "", 0
         self._replication, self._position = (
-            mode_tracker.Replication(active_state.now_s()),
+            mode_tracker.SyncCheckTracker(active_state.now_s()),
             mode_tracker.UNKNOWN_POSITION,
         )
         if part != STOPPED:
@@ -545,13 +549,13 @@ class ModeController:
 
     # --- the fencing number -----------------------------------------------------------------------------------------
 
-    def _prepare(self, part: InstanceMode) -> bool:
+    def _prepare_for_mode(self, part: InstanceMode) -> bool:
         """Prepare for the program to enter the mode `part` (active, standby or stopped). Return False on failure.
 
         For the active mode, write the fencing number and arm the kernel timer that kills the program when its lease
         expires.
         """
-        fence = self._fence()
+        fence = self._fencing_token()
         try:
             if part == ACTIVE and self._marked != fence:
                 for path in (self._directory / active_state.FENCE, self._directory / active_state.RUNNING):
@@ -566,10 +570,10 @@ class ModeController:
             self._blocked_s = self._blocked_s or active_state.now_s()
             return False
         self._may_be_active = part == ACTIVE
-        self._set_timer()
+        self._arm_lease_timer()
         return True
 
-    def _fence(self) -> int:
+    def _fencing_token(self) -> int:
         return 0 if self._tracker.grant is None else self._tracker.grant.fence
 
     def _read_interrupted_fence(self) -> int | None:
@@ -578,18 +582,18 @@ class ModeController:
         except (OSError, ValueError):
             return None
 
-    def _with_fence(self, command: effects.Command) -> effects.Command:
+    def _with_fence_environment(self, command: effects.Command) -> effects.Command:
         environment = {
             **command.environment,
             "TIERCAST_FENCE_FILE": str(self._directory / active_state.FENCE),
         }
         if self._may_be_active:
-            environment["TIERCAST_FENCE"] = str(self._fence())
+            environment["TIERCAST_FENCE"] = str(self._fencing_token())
         return msgspec.structs.replace(command, environment=environment)
 
     # --- the commands `is_synced` and `position` -----------------------------------------------------------------------
 
-    async def _check_unless_changed(self) -> None:
+    async def _run_checks_until_mode_change(self) -> None:
         """Run the program's `is_synced` and `position` commands. Abandon the commands if the server agent assigns
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
@@ -612,10 +616,10 @@ class ModeController:
             )
             succeeded = not self._detail and bool(self._group)
             self._replication.record_check(
-                active_state.now_s(), succeeded=succeeded, is_excused=bool(self._exemption())
+                active_state.now_s(), succeeded=succeeded, is_excused=bool(self._sync_exemption_reason())
             )
-        if self.current_mode == STOPPED and self._is_doubted():
-            await self.inspect_data()
+        if self.current_mode == STOPPED and self._has_suspect_data():
+            await self.detect_data_regression()
         elif not self._tracker.in_handover and not is_unchecked:
             self._position = mode_tracker.UNKNOWN_POSITION
         elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
@@ -648,7 +652,9 @@ class ModeController:
     def _command(self, words: tuple[str, ...], *, is_periodic: bool = False) -> effects.Command:
         filled = tuple(word.replace("{active}", self.current_mode.active) for word in words)
         current = self._control.now()
-        return self._with_fence(current.probe_command(filled) if is_periodic else current.command(filled))
+        return self._with_fence_environment(
+            current.probe_command(filled) if is_periodic else current.command(filled)
+        )
 
     def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
@@ -679,11 +685,11 @@ class ModeController:
         return True
 
 
-def report_blocked(target: program.Program) -> None:
+def report_start_failure(target: program.Program) -> None:
     """Tell the server agent that the role of an instance could not start, so that a standby can take over."""
     node, name = pathlib.Path(target.context.node_directory), target.params.identity or target.context.role
     earlier = [state.blocked_s for state in active_state.states(node.parent, name) if state.blocked_s]
-    stop = instance_data.read_stop(target.state)
+    stop = instance_data.read_planned_stop(target.state)
     state = active_state.State(
         Mode.STOPPED, active_state.own_process(), planned=stop is not None, is_idle=True,
         stop_problem="" if stop is None else stop.problem, position=None if stop is None else stop.position,

@@ -50,7 +50,7 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
         output, status, silent = bytearray(), None, anyio.Event()
 
         def listen() -> bool:
-            if not read(reading, output):
+            if not read_output_tail(reading, output):
                 silent.set()
             return not silent.is_set()
 
@@ -65,17 +65,17 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
                         await launcher.wait(process)
             if not silent.is_set():  # a process that has left its session may hold the pipe open
                 await ticks.wait(silent, DRAINED_S)
-    return outcome(command, status, output)
+    return build_outcome(command, status, output)
 
 
-def outcome(command: effects.Command, status: int | None, output: bytearray) -> Outcome:
+def build_outcome(command: effects.Command, status: int | None, output: bytearray) -> Outcome:
     """Return the result of a command, with its output on one line and without secrets."""
     masked = masking.masker_for_log(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
     lines = [line.strip() for line in masked.decode(errors="replace").splitlines()]
     return Outcome(status, " / ".join(line for line in lines if line))
 
 
-def read(pipe: int, output: bytearray) -> bool:
+def read_output_tail(pipe: int, output: bytearray) -> bool:
     """Read a command's output from a pipe, and keep only its last bytes in `output`. Return False once all writers
     have closed the pipe.
     """

@@ -42,7 +42,7 @@ class NewestFile(msgspec.Struct, frozen=True):
     """Whether the last file has disappeared while the program was running."""
 
 
-class DataWatch:
+class DataRegressionDetector:
     """Keeps the note of one instance."""
 
     def __init__(self, node: pathlib.Path, role: str) -> None:
@@ -62,11 +62,11 @@ class DataWatch:
     def reset_baseline(self, data: instance_data.InstanceData) -> None:
         """Take the files as they are, and forget the earlier ones."""
         self._settling = (-math.inf, 0)
-        self._store(self._newest(data))
+        self._store(self._find_newest_file(data))
 
     def sample(self, data: instance_data.InstanceData, *, has_stopped: bool = False) -> None:
         """Note the newest file of a program that is running, or that has just stopped on request."""
-        old, new, now_s = self._note, self._newest(data), active_state.now_s()
+        old, new, now_s = self._note, self._find_newest_file(data), active_state.now_s()
         settled_ns = old.settled_ns
         if now_s >= self._settling[0] + SETTLED_S:
             settled_ns, self._settling = self._settling[1], (now_s, new.modified_ns)
@@ -78,7 +78,7 @@ class DataWatch:
         """Return by how many seconds the newest file is older than the one in the note, or 0. If the folders hold
         nothing but data, and an older version has been copied over the noted file, the result is infinite.
         """
-        note, newest_ns = self._note, self._newest(data).modified_ns
+        note, newest_ns = self._note, self._find_newest_file(data).modified_ns
         expected_ns = note.modified_ns
         with contextlib.suppress(OSError):
             status = data.stat(pathlib.Path(os.fsdecode(bytes.fromhex(note.path)))) if note.path else None
@@ -91,7 +91,7 @@ class DataWatch:
                     expected_ns = note.settled_ns
         return max(_lag_ns(newest_ns, expected_ns) / 1e9, EMPTIED_S if note.is_emptied else 0.0)
 
-    def _newest(self, data: instance_data.InstanceData) -> NewestFile:
+    def _find_newest_file(self, data: instance_data.InstanceData) -> NewestFile:
         files = list(data.scan())
         self.due_s = active_state.now_s() + max(EVERY_S, len(files) / FILES_PER_S)
         if not files:

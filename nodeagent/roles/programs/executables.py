@@ -30,7 +30,7 @@ class PlannedFile(msgspec.Struct, frozen=True):
 
 def check_directory(directory: pathlib.Path) -> None:
     """Raise `RoleRefusedError` with the code `directory_missing` if a program's working directory does not exist."""
-    if not _is_closed(directory) and not directory.is_dir():
+    if not _is_behind_untrusted_link(directory) and not directory.is_dir():
         raise role.RoleRefusedError("directory_missing", f"the working directory {directory} does not exist")
 
 
@@ -42,13 +42,13 @@ def check(
     """
     if "/" not in word:
         candidates = (directory / entry / word for entry in search_path.split(":"))
-        if not any(_is_closed(path) or _is_executable(path, planned) for path in candidates):
+        if not any(_is_behind_untrusted_link(path) or _is_executable(path, planned) for path in candidates):
             detail = f"the command {word!r} was not found in the role's PATH ({search_path})"
             raise role.RoleRefusedError("command_missing", detail)
         return
     path = directory / word
     planned_file = planned.get(path)
-    if planned_file is None and _is_closed(path):
+    if planned_file is None and _is_behind_untrusted_link(path):
         return
     if planned_file is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
         raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
@@ -59,7 +59,7 @@ def check(
             else ""
         )
         raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
-    interpreters.check(
+    interpreters.check_script_runnable(
         word,
         interpreters.read_head(path)
         if planned_file is None
@@ -91,7 +91,7 @@ def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
     return tuple(details)
 
 
-def _is_closed(path: pathlib.Path) -> bool:
+def _is_behind_untrusted_link(path: pathlib.Path) -> bool:
     """Return whether a path exists only behind a program's link that root must not follow. The start then decides, with
     the rights of the program's user.
     """

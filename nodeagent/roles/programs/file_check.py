@@ -16,12 +16,12 @@ async def validate_files(wanted: program.Program, within_s: float = CHECK_TIMEOU
     If the new parameters change the program's user, the check is postponed until the program starts, because the
     new user cannot access the state directory yet.
     """
-    if wanted.params.check is None or not wanted.owns_state:
+    if wanted.params.check is None or not wanted.can_write_state_directory:
         return
     with wanted.files.scratch_directory() as place:
         wanted.files.fill_scratch(place, wanted.file_specs(place))
         wanted.chown(place)
-        wanted.share_files(place)
+        wanted.make_files_reachable(place)
         command = wanted.command(wanted.params.check, place)
         outcome = await captured.run(wanted.context.launcher, command, within_s)
     if not outcome.is_success:

@@ -11,7 +11,7 @@ from coordinator.host import safe_files
 LINE_BYTES = 256  # as execve(2) reads
 
 
-def check(word: str, begin: bytes) -> None:
+def check_script_runnable(word: str, begin: bytes) -> None:
     """Check that a script can be run. `word` is the command that names the script, and `begin` holds the script's
     first bytes.
 

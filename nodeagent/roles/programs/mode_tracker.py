@@ -7,7 +7,7 @@ import re
 
 import msgspec
 
-from nodeagent.supervision.active_state import Grant, Mode
+from nodeagent.supervision.active_state import Mode, ModeGrant
 
 MARGIN_S = 1.0
 """An active program is killed this long before its lease expires."""
@@ -58,7 +58,7 @@ class ModeTracker:
         number that the instance had at that time.
         """
         self.present = present
-        self.grant: Grant | None = Grant(Mode.STOPPED)
+        self.grant: ModeGrant | None = ModeGrant(Mode.STOPPED)
         self.lease_s = math.inf
         """When the instance's latest lease expires, in seconds since the machine started."""
         self._boot_id = boot_id
@@ -87,7 +87,7 @@ class ModeTracker:
     def in_handover(self) -> bool:
         return self.grant is not None and self.grant.handover
 
-    def set_grant(self, grant: Grant | None) -> None:
+    def set_grant(self, grant: ModeGrant | None) -> None:
         """Record the server agent's latest instruction (grant), and update the expiry of the lease. The lease is
         extended even while the program is stopping for a planned handover.
         """
@@ -96,14 +96,14 @@ class ModeTracker:
             is_void = grant.until_s and grant.boot_id != self._boot_id
             self.lease_s = 0.0 if is_void else grant.until_s or math.inf
 
-    def is_only_renewed_by(self, grant: Grant | None) -> bool:
+    def is_only_renewed_by(self, grant: ModeGrant | None) -> bool:
         """Return whether `grant` equals the current grant, except that its lease may last longer."""
         old = self.grant
         if old is not None and grant is not None and 0 < old.until_s < grant.until_s:
             old = msgspec.structs.replace(old, until_s=grant.until_s)
         return old == grant
 
-    def stop_at_s(self, stop_s: float) -> float:
+    def latest_stop_start_s(self, stop_s: float) -> float:
         """Return when an active program that takes `stop_s` to stop must begin to stop, unless its lease is renewed."""
         if self.grant is not None and self.grant.lease_s:
             stop_s = min(stop_s, self.grant.lease_s - RENEWAL_S)
@@ -136,7 +136,7 @@ class ModeTracker:
             return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED
         if grant.mode is Mode.STANDBY:
             return InstanceMode(Mode.STANDBY, grant.active)
-        if grant.mode is not Mode.ACTIVE or now_s >= self.stop_at_s(stop_s):
+        if grant.mode is not Mode.ACTIVE or now_s >= self.latest_stop_start_s(stop_s):
             return STOPPED
         if grant.boot_id != self._boot_id and self.present != ACTIVE:
             self._resume_s = min(self._resume_s, now_s + REBOOT_WAIT_S)
@@ -148,7 +148,7 @@ class ModeTracker:
         return STOPPED if self.present == ACTIVE or (grant.spare and now_s < self._restart_s) else ACTIVE
 
 
-class Replication:
+class SyncCheckTracker:
     """Tracks the results of a standby's `synced` command."""
 
     def __init__(self, now_s: float) -> None:

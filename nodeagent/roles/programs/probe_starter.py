@@ -29,7 +29,7 @@ _SCRIPT = str(pathlib.Path(__file__).with_name("probe_starter_main.py"))
 _RESPONSE_BYTES = 16
 
 
-class Probes:
+class ProbeRunner:
     """Runs the periodic commands of one role. The owner calls `close` before it looks for leftover processes."""
 
     def __init__(self) -> None:
@@ -125,20 +125,20 @@ class _Starter:
     async def _exchange(self, command: effects.Command, within_s: float) -> captured.Outcome:
         """Raises `OSError` or `ValueError` if the starter has exited."""
         variables = [f"{name}={value}" for name, value in command.environment.items()]
-        self._control.sendall(_line(variables) + _line(command.argv))
+        self._control.sendall(_encode_line(variables) + _encode_line(command.argv))
         output, is_over = bytearray(), anyio.Event()
         with (
-            ticks.watch_readable(self._output, lambda: captured.read(self._output, output)),
+            ticks.watch_readable(self._output, lambda: captured.read_output_tail(self._output, output)),
             ticks.watch_readable(self._control.fileno(), is_over.set),
         ):
             await ticks.wait(is_over, within_s)
-        captured.read(self._output, output)
+        captured.read_output_tail(self._output, output)
         if not _is_readable(self._control):
-            return captured.outcome(command, None, output)
+            return captured.build_outcome(command, None, output)
         status, pid = int(self._control.recv(_RESPONSE_BYTES)), self._process.pid
         self._runs += 1
         self.is_spent = self._runs % SCAN_RUNS == 0 and any(one.pid != pid for one in procfs.processes(pid))
-        return captured.outcome(command, status, output)
+        return captured.build_outcome(command, status, output)
 
     async def close(self) -> None:
         self._is_closed = True
@@ -163,7 +163,7 @@ def _is_readable(control: socket.socket) -> bool:
     return True
 
 
-def _line(words: Sequence[str]) -> bytes:
+def _encode_line(words: Sequence[str]) -> bytes:
     """Raises `ValueError` if a word contains a NUL character."""
     text = "\0".join(words)
     if text.count("\0") >= len(words):

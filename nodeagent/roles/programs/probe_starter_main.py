@@ -28,8 +28,8 @@ def main() -> None:
         os.chdir(os.getcwd())  # noqa: PTH109 root has entered the directory, which may be closed to the user
     os.write(1, b"ready\n")
     while line := sys.stdin.buffer.readline():
-        environment = dict(word.split(b"=", 1) for word in _words(line))
-        argv = _words(sys.stdin.buffer.readline())
+        environment = dict(word.split(b"=", 1) for word in _decode_line(line))
+        argv = _decode_line(sys.stdin.buffer.readline())
         os.putenv(b"PATH", environment[b"PATH"])
         pid = os.posix_spawnp(
             argv[0], argv, environment, file_actions=_STREAMS, setpgroup=0, setsigdef=_SIGNALS
@@ -42,7 +42,7 @@ def main() -> None:
         os.write(1, b"%d\n" % status)
 
 
-def _words(line: bytes) -> list[bytes]:
+def _decode_line(line: bytes) -> list[bytes]:
     return bytes.fromhex(line.decode()).split(b"\0")
 
 

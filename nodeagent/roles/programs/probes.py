@@ -39,7 +39,7 @@ async def run(
             return None
         with anyio.fail_after(timeout_s):
             async with await anyio.connect_tcp(address, probe.port) as stream:
-                return await _get(stream, probe.http, address)
+                return await _probe_http(stream, probe.http, address)
     except TimeoutError:
         return f"the probe timed out after {timeout_s:g} s"
     except anyio.BrokenResourceError:
@@ -74,7 +74,7 @@ def _connection_failure(address: str, port: int) -> str:
     return message
 
 
-async def _get(stream: anyio.abc.ByteStream, request: probe_params.Http, address: str) -> str | None:
+async def _probe_http(stream: anyio.abc.ByteStream, request: probe_params.Http, address: str) -> str | None:
     host = request.host or (f"[{address}]" if ":" in address else address) + f":{request.port}"
     lines = (
         f"GET {request.path} HTTP/1.1",

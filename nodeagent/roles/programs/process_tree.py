@@ -28,7 +28,7 @@ class ProcessTree:
     """
 
     def __init__(self, context: role.Context, stop: process_params.Stop) -> None:
-        self.probes = probe_starter.Probes()
+        self.probes = probe_starter.ProbeRunner()
         self._context = context
         self._directory = pathlib.Path(context.node_directory)
         self._signal = process_params.signal_number(stop.signal)
@@ -59,7 +59,9 @@ class ProcessTree:
                 await anyio.sleep(CHILDREN_DELAY_S)
                 with anyio.CancelScope(shield=True):
                     await self.probes.close()  # a starter is no child of the program
-                present = await anyio.to_thread.run_sync(orphans.find, self._directory, self._context.role)
+                present = await anyio.to_thread.run_sync(
+                    orphans.find_processes, self._directory, self._context.role
+                )
                 if main in present and not self._signalled.issuperset(present):
                     output.add_note(self._context.log_path, CHILDREN_NOTE)
                 await self._signal_all(self._timeout_s)

@@ -55,7 +55,7 @@ class Program:
         self._fill = (
             compatibility.fill_placeholders_0_1
             if compatibility.is_server_in_mode_0_1(context.server_directory)
-            else placeholders.fill
+            else placeholders.substitute
         )
 
     @property
@@ -66,7 +66,7 @@ class Program:
     @functools.cached_property
     def data_directory(self) -> str:
         """The folder in which the program keeps its data, or an empty string if the document does not name it."""
-        return self._expand(self.params.data_directory or "")
+        return self._expand_placeholders(self.params.data_directory or "")
 
     @functools.cached_property
     def account(self) -> accounts.Account:
@@ -92,11 +92,11 @@ class Program:
         Placeholders are replaced. If `files` is given, the placeholder `{files}` expands to that directory.
         """
         return effects.Command(
-            argv=tuple(self._expand(word, files) for word in argv),
+            argv=tuple(self._expand_placeholders(word, files) for word in argv),
             environment=self.environment(files),
             directory=str(self.directory),
             log_path=self.context.log_path,
-            bounds=self._bounds(),
+            bounds=self._user_and_limits(),
         )
 
     def probe_command(self, argv: tuple[str, ...]) -> effects.Command:
@@ -114,7 +114,9 @@ class Program:
         which leftover processes are found.
         """
         context = self.context
-        own = {name: self._expand(value, files) for name, value in self.params.environment.items()}
+        own = {
+            name: self._expand_placeholders(value, files) for name, value in self.params.environment.items()
+        }
         for key, secret in self.params.secrets.items():
             if secret.environment is not None:
                 own[secret.environment] = os.fsdecode(self._secrets[key])
@@ -129,7 +131,7 @@ class Program:
             "TIERCAST_SITE": context.site,
             "TIERCAST_ADDRESS": context.address,
             "TIERCAST_STATE": str(self.state),
-            **({"PYTHONDONTWRITEBYTECODE": "1"} if self._writable_releases() else {}),
+            **({"PYTHONDONTWRITEBYTECODE": "1"} if self._artifact_dir_to_protect() else {}),
             **own,
             **self.run_variables,
             **notify,
@@ -160,7 +162,7 @@ class Program:
             for name, text in self.file_specs().items()
         }
         for command in process_params.commands(self.params):
-            executables.check(self._expand(command[0]), search_path, self.directory, planned)
+            executables.check(self._expand_placeholders(command[0]), search_path, self.directory, planned)
         resource_limits.check(self.params, may_lower=not self.context.view().second_schema)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
@@ -203,7 +205,7 @@ class Program:
     ) -> program_files.FileSpec:
         file = process_params.File(text=entry) if isinstance(entry, str) else entry
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
-        text = self._expand(file.text, files) if file.placeholders else file.text
+        text = self._expand_placeholders(file.text, files) if file.placeholders else file.text
         is_secret = file.placeholders and not secret_params.inserted_keys(file.text).isdisjoint(self._secrets)
         return program_files.FileSpec(
             text.encode(errors="surrogateescape"), int(file.mode, 8), owner.user, owner.group, is_secret
@@ -220,7 +222,7 @@ class Program:
         for folder in (self.state, files.parent, files):
             self.chown(folder)
 
-    def share_files(self, files: pathlib.Path | None = None) -> None:
+    def make_files_reachable(self, files: pathlib.Path | None = None) -> None:
         """Let other users reach the program's files, by making the parent directories traversable. This happens
         only if a file has an `owner`, or a `mode` that gives other users access.
 
@@ -244,7 +246,7 @@ class Program:
         return control_group.ensure(pathlib.Path(self.context.node_directory), self.context.role)
 
     @property
-    def owns_state(self) -> bool:
+    def can_write_state_directory(self) -> bool:
         """Whether the program's user can already write to the state directory."""
         return self.account.user in {-1, 0, self.state.stat().st_uid}
 
@@ -254,7 +256,7 @@ class Program:
             folder, pathlib.Path(self.context.server_directory), self.account, self._base_directory
         )
 
-    def _bounds(self) -> effects.Bounds:
+    def _user_and_limits(self) -> effects.Bounds:
         params, account = self.params, self.account
         group = self._cgroup()
         return effects.Bounds(
@@ -265,12 +267,12 @@ class Program:
             nice=params.nice,
             io_priority=process_params.IO_PRIORITIES[params.io_priority],
             open_files=self.open_files,
-            data_bytes=resource_limits.data_bytes(params.limits),
+            data_bytes=resource_limits.data_rlimit_bytes(params.limits),
             control_group="" if group is None else str(group),
-            read_only=self._writable_releases(),
+            read_only=self._artifact_dir_to_protect(),
         )
 
-    def _writable_releases(self) -> str:
+    def _artifact_dir_to_protect(self) -> str:
         """Return the directory of the artifacts if the program uses one and runs as root, whom file modes do not stop.
         Otherwise, return an empty string. A hook may mount something for the program, so a role with hooks is
         protected only if that hides none of its mounts.
@@ -287,7 +289,7 @@ class Program:
     def _with_artifacts(self, text: str) -> str:
         if not self.params.artifacts:
             return text
-        return placeholders.fill_named(text, self._artifact_folders)
+        return placeholders.substitute_named(text, self._artifact_folders)
 
     @functools.cached_property
     def _artifact_folders(self) -> dict[tuple[str, str], str]:
@@ -295,7 +297,7 @@ class Program:
         digests = artifact_references.digests(self.params.artifacts)
         return {("artifact", key): str(releases.files(digests[key])) for key in digests}
 
-    def _expand(self, text: str, files: pathlib.Path | None = None) -> str:
+    def _expand_placeholders(self, text: str, files: pathlib.Path | None = None) -> str:
         context = self.context
         values = {
             "files": str(files or self.files.directory),
@@ -315,14 +317,14 @@ class Program:
             return text
         values = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
         for key in secret_params.inserted_keys(text).intersection(self._secrets):
-            encodings = secret_params.encodings(self._secrets[key])
+            encodings = secret_params.placeholder_values(self._secrets[key])
             for kind in (secret_references.IN_URL, secret_references.IN_JSON):
                 if key in placeholders.names_of_kind(text, kind):
                     masking.masker_for_log(self.context.log_path).add(
                         encodings[kind].encode(errors="surrogateescape")
                     )
             values |= {(kind, key): value for kind, value in encodings.items()}
-        return placeholders.fill_named(text, values)
+        return placeholders.substitute_named(text, values)
 
 
 def _check_port(address: str, port: int) -> None:

@@ -189,11 +189,11 @@ class Machine:
         """Handle one input and return the actions that the caller must perform."""
         match event:
             case Spawned() | Exited() | Stopping() | Idle() | CrashLooping() | Finished():
-                return self._follow_run(event, now)
+                return self._handle_process_event(event, now)
             case Crashed(detail, is_clean) if not is_clean or now - self._spawned_at < limits.CRASH_WINDOW_S:
                 self._crashes, self._last_crash = self._crashes + 1, detail
             case Reloading() | ReloadReverted() | Reconfigured():
-                return self._follow_change(event, now)
+                return self._handle_reconfiguration(event, now)
             case Probed(epoch, problem) if epoch == self.epoch:
                 return self._handle_probe_result(problem, now)
             case Notified(ready, status) if self.phase is Phase.WAITING and self.params.ready.notify:
@@ -207,7 +207,7 @@ class Machine:
                 pass
         return ()
 
-    def _follow_run(
+    def _handle_process_event(
         self, event: Spawned | Exited | Stopping | Idle | CrashLooping | Finished, now: float
     ) -> tuple[Output, ...]:
         match event:
@@ -233,7 +233,7 @@ class Machine:
                 pass
         return ()
 
-    def _follow_change(
+    def _handle_reconfiguration(
         self, event: Reloading | ReloadReverted | Reconfigured, now: float
     ) -> tuple[Output, ...]:
         if isinstance(event, Reconfigured):

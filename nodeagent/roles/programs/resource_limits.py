@@ -21,26 +21,26 @@ def check(params: process_params.ProcessParams, *, may_lower: bool = False) -> N
     if (
         params.nice
         and params.nice < current_nice
-        and not child_setup.can_set_bounds(effects.Bounds(nice=params.nice))
+        and not child_setup.can_set_limits(effects.Bounds(nice=params.nice))
     ):
         lowest = min(current_nice, NICE_CEILING - resource.getrlimit(resource.RLIMIT_NICE)[0])
-        raise _unavailable(
+        raise _limit_unavailable_error(
             f"the parameter nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
             "raise nice, or give the server agent CAP_SYS_NICE"
         )
-    files, data = open_files(params.limits, may_lower=may_lower), data_bytes(params.limits)
+    files, data = open_files(params.limits, may_lower=may_lower), data_rlimit_bytes(params.limits)
     for name, kind, value, unit, bounds in (
         ("open_files", resource.RLIMIT_NOFILE, files, "", effects.Bounds(open_files=files)),
         ("memory", resource.RLIMIT_DATA, data, " bytes", effects.Bounds(data_bytes=data)),
     ):
         hard = resource.getrlimit(kind)[1]
-        if hard != resource.RLIM_INFINITY and value > hard and not child_setup.can_set_bounds(bounds):
-            raise _unavailable(
+        if hard != resource.RLIM_INFINITY and value > hard and not child_setup.can_set_limits(bounds):
+            raise _limit_unavailable_error(
                 f"limits.{name} is {value}{unit}, but the hard limit on this server is {hard}{unit}; "
                 f"lower limits.{name}, or raise the hard limit of the server agent"
             )
-    if params.limits.cpu is not None and (obstacle := control_group.obstacle("cpu")):
-        raise _unavailable(f"limits.cpu cannot be enforced on this server: {obstacle}")
+    if params.limits.cpu is not None and (obstacle := control_group.why_controller_unusable("cpu")):
+        raise _limit_unavailable_error(f"limits.cpu cannot be enforced on this server: {obstacle}")
 
 
 def open_files(limits: process_params.Limits, *, may_lower: bool) -> int:
@@ -49,24 +49,24 @@ def open_files(limits: process_params.Limits, *, may_lower: bool) -> int:
     is_above = hard != resource.RLIM_INFINITY and wanted > hard
     return (
         hard
-        if may_lower and is_above and not child_setup.can_set_bounds(effects.Bounds(open_files=wanted))
+        if may_lower and is_above and not child_setup.can_set_limits(effects.Bounds(open_files=wanted))
         else wanted
     )
 
 
-def data_bytes(limits: process_params.Limits) -> int:
+def data_rlimit_bytes(limits: process_params.Limits) -> int:
     """Return the `RLIMIT_DATA` value for each of the program's processes, or 0 if none is needed. `RLIMIT_DATA`
     enforces the memory limit on servers that cannot enforce it with a cgroup.
     """
     memory = process_params.size_bytes(limits.memory)
-    return memory if memory is not None and control_group.obstacle("memory") else 0
+    return memory if memory is not None and control_group.why_controller_unusable("memory") else 0
 
 
 def memory_enforcement(limits: process_params.Limits) -> str:
     """Describe how this server enforces the memory limit. Return an empty string if there is no limit."""
     if limits.memory is None:
         return ""
-    if obstacle := control_group.obstacle("memory"):
+    if obstacle := control_group.why_controller_unusable("memory"):
         return (
             f"at most {limits.memory} for the data segment of each process (RLIMIT_DATA), because {obstacle}"
         )
@@ -75,7 +75,7 @@ def memory_enforcement(limits: process_params.Limits) -> str:
 
 def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
     """Write the limits to the program's cgroup. Raises `RoleRefusedError` (`limit_unavailable`)."""
-    memory = None if data_bytes(limits) else process_params.size_bytes(limits.memory)
+    memory = None if data_rlimit_bytes(limits) else process_params.size_bytes(limits.memory)
     cpu_percent = None if limits.cpu is None else int(limits.cpu[:-1])
     if memory is None and cpu_percent is None:
         return
@@ -85,8 +85,8 @@ def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
         else control_group.set_limits(group, memory, cpu_percent)
     )
     if problem:
-        raise _unavailable(f"the program's limits cannot be enforced on this server: {problem}")
+        raise _limit_unavailable_error(f"the program's limits cannot be enforced on this server: {problem}")
 
 
-def _unavailable(detail: str) -> role.RoleRefusedError:
+def _limit_unavailable_error(detail: str) -> role.RoleRefusedError:
     return role.RoleRefusedError("limit_unavailable", detail)

@@ -10,7 +10,7 @@ from nodeagent.supervision import exits, output
 OUTPUT_LINES = 5
 
 
-class Record:
+class RunRecorder:
     """Records the starts and exits of the role whose log is `log`."""
 
     def __init__(self, log: str, clock: effects.Clock) -> None:

@@ -31,7 +31,7 @@ class SecretFiles(program_files.Files):
 
     @functools.cached_property
     def _memory_root(self) -> pathlib.Path:
-        return memory_directory.find(self._server_directory) / self._role
+        return memory_directory.ensure_secrets_directory(self._server_directory) / self._role
 
     @functools.cached_property
     def _memory(self) -> program_files.Files:
@@ -44,18 +44,18 @@ class SecretFiles(program_files.Files):
         return self._directory_for(trial) / key
 
     def stage(self, wanted: program_files.Wanted) -> None:
-        self._make(self._memory.directory)
-        self._memory.stage(_in_memory(wanted))
-        super().stage(self._on_disk(wanted))
+        self._create_memory_directory(self._memory.directory)
+        self._memory.stage(_secret_file_specs(wanted))
+        super().stage(self._disk_file_specs(wanted))
 
     def swap(self, wanted: program_files.Wanted) -> None:
-        self._memory.swap(_in_memory(wanted))
-        super().swap(self._on_disk(wanted))
+        self._memory.swap(_secret_file_specs(wanted))
+        super().swap(self._disk_file_specs(wanted))
 
     def changed_names(self, wanted: program_files.Wanted) -> tuple[str, ...]:
         in_memory, on_disk = (
-            self._memory.changed_names(_in_memory(wanted)),
-            super().changed_names(self._on_disk(wanted)),
+            self._memory.changed_names(_secret_file_specs(wanted)),
+            super().changed_names(self._disk_file_specs(wanted)),
         )
         return tuple(name for name in wanted if name in on_disk or _memory_name(name) in in_memory)
 
@@ -68,24 +68,24 @@ class SecretFiles(program_files.Files):
                 shutil.rmtree(self._directory_for(place), ignore_errors=True)
 
     def fill_scratch(self, place: pathlib.Path, wanted: program_files.Wanted) -> None:
-        self._make(self._directory_for(place))
-        for name, text in _in_memory(wanted).items():
+        self._create_memory_directory(self._directory_for(place))
+        for name, text in _secret_file_specs(wanted).items():
             program_files.write(self._directory_for(place) / name, text)
-        super().fill_scratch(place, self._on_disk(wanted, place))
+        super().fill_scratch(place, self._disk_file_specs(wanted, place))
 
     def discard(self) -> None:
-        memory_directory.remove(self._server_directory, self._role)
+        memory_directory.remove_role_secrets(self._server_directory, self._role)
 
     def _directory_for(self, scratch: pathlib.Path | None) -> pathlib.Path:
         return self._memory.directory if scratch is None else self._memory.directory.with_name(scratch.name)
 
-    def _make(self, directory: pathlib.Path) -> None:
+    def _create_memory_directory(self, directory: pathlib.Path) -> None:
         for path in (self._memory_root.parent, self._memory_root, directory.parent, directory):
-            memory_directory.make(path)
+            memory_directory.create_unlistable(path)
         if directory.is_relative_to(self._server_directory):
             accounts.make_traversable(directory, self._server_directory)
 
-    def _on_disk(
+    def _disk_file_specs(
         self, wanted: program_files.Wanted, scratch: pathlib.Path | None = None
     ) -> program_files.Wanted:
         directory = self._directory_for(scratch)
@@ -98,7 +98,7 @@ class SecretFiles(program_files.Files):
         }
 
 
-def _in_memory(wanted: program_files.Wanted) -> program_files.Wanted:
+def _secret_file_specs(wanted: program_files.Wanted) -> program_files.Wanted:
     return {_memory_name(name): text for name, text in wanted.items() if text.is_secret}
 
 

@@ -33,9 +33,11 @@ async def wait_for_dependencies(
     while missing := [
         name
         for name in target.params.start_after
-        if not ready_marks.is_ready(_nodes(context), name, context.view().version)
+        if not ready_marks.is_ready(_workers_directory(context), name, context.view().version)
     ]:
-        has_drained = has_drained or (may_repeat and any(ready_marks.draining_programs(_nodes(context))))
+        has_drained = has_drained or (
+            may_repeat and any(ready_marks.draining_programs(_workers_directory(context)))
+        )
         if has_drained and anyio.current_time() + timeout_s / 2 >= deadline:
             await anyio.sleep(PAUSE_S)
             raise role.RoleRefusedError(long_stops.DRAINING, "another program is still stopping")
@@ -53,7 +55,7 @@ async def wait_for_dependents(context: role.Context) -> None:
     `start_after`. The wait covers only the programs that are also being restarted, and has a timeout that
     does not run while one of them is draining.
     """
-    nodes = _nodes(context)
+    nodes = _workers_directory(context)
     with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as timer:
         while ready_marks.has_changing_dependent(nodes, context.role, context.view().version):
             if any(ready_marks.draining_programs(nodes, context.role)):
@@ -61,5 +63,5 @@ async def wait_for_dependents(context: role.Context) -> None:
             await anyio.sleep(PAUSE_S)
 
 
-def _nodes(context: role.Context) -> pathlib.Path:
+def _workers_directory(context: role.Context) -> pathlib.Path:
     return pathlib.Path(context.server_directory) / "nodes"

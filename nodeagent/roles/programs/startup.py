@@ -26,12 +26,12 @@ async def install(target: program.Program) -> None:
         await file_check.validate_files(target)
         target.files.stage(target.file_specs())
         target.files.swap(target.file_specs())
-        target.share_files()
+        target.make_files_reachable()
     except OSError as error:
-        raise write_refusal(error) from error
+        raise write_failure_error(error) from error
 
 
-def write_refusal(error: OSError) -> role.RoleRefusedError:
+def write_failure_error(error: OSError) -> role.RoleRefusedError:
     """Convert an `OSError` from writing a program's files into the `RoleRefusedError` that rejects the new
     parameters.
     """

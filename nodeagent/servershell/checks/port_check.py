@@ -26,17 +26,17 @@ def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.Unav
     for address, port in query.places[: port_messages.PLACES]:
         reason = prepare_check.bind_problem(address, port)
         if reason is not None:
-            holder = _holder(port)
+            holder = _describe_port_holder(port)
             yield port_messages.UnavailablePort(
                 address, port, f"{holder} listens there" if holder else reason
             )
 
 
-def _holder(port: int) -> str:
+def _describe_port_holder(port: int) -> str:
     """Describe the program that listens on a port, as in `nginx (pid 812)`. Return an empty string if it is not
     visible.
     """
-    sockets = {f"socket:[{inode}]" for inode in _inodes(port)}
+    sockets = {f"socket:[{inode}]" for inode in _listening_socket_inodes(port)}
     for process in procfs.processes() if sockets else ():
         with contextlib.suppress(OSError):
             for descriptor in (procfs.PROC / str(process.pid) / "fd").iterdir():
@@ -46,7 +46,7 @@ def _holder(port: int) -> str:
     return ""
 
 
-def _inodes(port: int) -> Iterator[str]:
+def _listening_socket_inodes(port: int) -> Iterator[str]:
     """Yield the inodes of the sockets that listen on this port (proc(5): /proc/net/tcp, fields 2, 4 and 10)."""
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):

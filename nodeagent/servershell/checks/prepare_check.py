@@ -59,11 +59,11 @@ def role_problems(
     result: list[RoleProblem] = []
     for placed in new:
         if placed.running and placed != before.get(placed.name):
-            result += _of_role(placed, ports_in_use, catalogue)
+            result += _problems_of_role(placed, ports_in_use, catalogue)
     return tuple(result[:FINDINGS])
 
 
-def _of_role(
+def _problems_of_role(
     placed: expansion.PlacedRole, ports_in_use: set[tuple[str, int]], catalogue: role.Catalogue
 ) -> Iterator[RoleProblem]:
     role_type = catalogue.get(placed.type)

@@ -39,7 +39,7 @@ HISTORY = "history.json"
 _LOG = logs.Log("artifacts")
 
 
-class Releases:
+class ArtifactDownloader:
     """Downloads, verifies and removes the artifacts of one server."""
 
     _artifact_cache: artifact_cache.ArtifactCache
@@ -50,7 +50,7 @@ class Releases:
         shell: core.Shell,
         tracker: server_needs.Tracker,
         ground: driver.DriverEnv,
-        feed: Callable[[events.Downloads | events.StockChanged], None],
+        feed: Callable[[events.Downloads | events.StoredItemsChanged], None],
     ) -> None:
         self._layout, self._shell, self._env, self._feed = layout, shell, ground, feed
         self._store = store.Store(layout.releases, read_only=True)
@@ -132,27 +132,27 @@ class Releases:
         if needed is None:  # the document is being fetched again, and nothing is known about what is needed
             return
         wanted, self._lacks_document = {**needed.artifacts, **(self._releases or {})}, needed.lacks_document
-        self._fetch(wanted)
+        self._update_download_jobs(wanted)
         if self._releases is None and frozenset(needed.releases) != self._shell.running.stock.get(
             "releases", frozenset()
         ):
             # no revision waits for them
-            self._feed(events.StockChanged("releases", frozenset(needed.releases)))
+            self._feed(events.StoredItemsChanged("releases", frozenset(needed.releases)))
         if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
             "artifacts"
         ):
-            self._feed(events.StockChanged("artifacts", stored))
+            self._feed(events.StoredItemsChanged("artifacts", stored))
         self._report_progress()
-        if not self._wake.is_set() and self._is_tidy_due(wanted):
+        if not self._wake.is_set() and self._is_cleanup_due(wanted):
             await self._remove_unused(wanted)
 
     def _report_progress(self) -> None:
-        pending = self._pending(self._planned())
+        pending = self._pending(self._artifacts_by_role())
         if pending != self._reported:
             self._reported = pending
             self._feed(events.Downloads(pending))
 
-    def _planned(self) -> ByRole:
+    def _artifacts_by_role(self) -> ByRole:
         roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
         return {
             role.name: used
@@ -160,7 +160,7 @@ class Releases:
             if (used := artifact_references.from_params(role.type, role.params))
         }
 
-    def _fetch(self, wanted: Mapping[str, Reference]) -> None:
+    def _update_download_jobs(self, wanted: Mapping[str, Reference]) -> None:
         for digest in self._jobs.keys() - wanted.keys():
             self._jobs[digest].scope.cancel()
         now = self._env.clock.monotonic()
@@ -217,15 +217,15 @@ class Releases:
     # --- removing -----------------------------------------------------------------------------------------------------
 
     def _is_switching(self) -> bool:
-        planned = self._planned()
+        planned = self._artifacts_by_role()
         return bool(
             planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is frames.Level.READY}
         )
 
-    def _is_tidy_due(self, wanted: Mapping[str, Reference]) -> bool:
+    def _is_cleanup_due(self, wanted: Mapping[str, Reference]) -> bool:
         """Return whether to look for unused artifacts, which is costly and pointless after a change at another site."""
         acks = [(ack.role, ack.level, ack.code, ack.artifacts) for ack in self._shell.role_acks]
-        usage, now = (set(wanted), set(self._planned()), acks), self._env.clock.monotonic()
+        usage, now = (set(wanted), set(self._artifacts_by_role()), acks), self._env.clock.monotonic()
         if usage != self._usage or self._jobs or self._errors:
             self._usage, self._usage_changed_at = usage, now
         if now >= self._usage_changed_at + SETTLING_S and now < self._tidied_at + TIDY_S:
@@ -249,7 +249,9 @@ class Releases:
             for ack in self._shell.role_acks
             if ack.artifacts and ack.level is frames.Level.READY and ack.code != role_contract.EARLIER_RUN
         }
-        retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
+        retained = await anyio.to_thread.run_sync(
+            self._update_artifact_history, ready, set[str](self._artifacts_by_role())
+        )
         retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
         await self._artifact_cache.remove_unused(
             lambda stored: (
@@ -257,7 +259,7 @@ class Releases:
             )
         )
 
-    def _recent_digests(self, ready: Mapping[str, tuple[str, ...]], roles: set[str]) -> set[str]:
+    def _update_artifact_history(self, ready: Mapping[str, tuple[str, ...]], roles: set[str]) -> set[str]:
         """Update the stored history of each role's artifacts, and return the digests in it. These artifacts are kept so
         that a rollback needs no download.
         """

@@ -27,10 +27,10 @@ class Actions(msgspec.Struct, frozen=True):
     delete: frozenset[str]
     """The stored secret versions to delete, each identified by its version number and digest."""
     deadline: float | None
-    """The time at which `Needs.decide` must be called again, even if nothing has changed."""
+    """The time at which `SecretFetchPlanner.decide` must be called again, even if nothing has changed."""
 
 
-class Needs:
+class SecretFetchPlanner:
     """Decides which secrets to fetch and delete. It tracks when to request each missing secret again, and how long
     each stored secret has been unneeded.
     """

@@ -40,12 +40,12 @@ class SecretSync:
         machine: core.Shell,
         tracker: server_needs.Tracker,
         ask: Ask,
-        feed: Callable[[events.StockChanged], None],
+        feed: Callable[[events.StoredItemsChanged], None],
     ) -> None:
         self._feed = feed
         self._layout, self._env, self._machine, self._ask = layout, env, machine, ask
         self._cache = secret_cache.Cache(layout.root)
-        self._needs = secret_needs.Needs()
+        self._needs = secret_needs.SecretFetchPlanner()
         self._tracker = tracker
         self._downloads: dict[str, secret_transfer.Download] = {}
         self._wake = anyio.Event()
@@ -82,7 +82,7 @@ class SecretSync:
         stored = await anyio.to_thread.run_sync(self._stored, wanted)
         self._may_have_secrets = bool(wanted or stored)
         if stored != self._machine.running.stock.get("secrets"):
-            self._feed(events.StockChanged("secrets", stored))
+            self._feed(events.StoredItemsChanged("secrets", stored))
         pins = {reference.pin for reference in wanted}
         if stored - pins:  # a secret may only be deleted if no fallback uses it
             needed = await self._tracker.current(with_fallbacks=True)
@@ -110,8 +110,8 @@ class SecretSync:
         """
         root = self._layout.root
         for name in memory_directory.roles(root) - role_names:
-            if not any(orphans.find(node, name) for node in self._layout.nodes.iterdir()):
-                memory_directory.remove(root, name)
+            if not any(orphans.find_processes(node, name) for node in self._layout.nodes.iterdir()):
+                memory_directory.remove_role_secrets(root, name)
 
     async def _fetch(self, own: credentials.Credentials, reference: secret_references.Reference) -> None:
         """Request one chunk of a secret, and store the secret if it is now complete."""

@@ -48,7 +48,7 @@ class Tracker:
         self._items = {key: items for key, items in found.items() if items is not None}
         documents = {digest: items for (digest, _), items in self._items.items()}
         for digest in set(shell.revisions.digests.values()).difference(named):
-            if (items := self._still_running(digest, own)) is not None:
+            if (items := self._items_still_in_use(digest, own)) is not None:
                 documents[digest] = items
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
         return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, documents)
@@ -59,7 +59,7 @@ class Tracker:
         site = self._shell.revisions.documents.site_excerpt(digest, own)
         return None if site is None else needs.items(site, own.name)
 
-    def _still_running(
+    def _items_still_in_use(
         self, digest: names.Digest, own: objects.Admission
     ) -> needs.ArtifactsAndSecrets | None:
         """Return the items of an earlier revision, without those of the applications that have left it."""

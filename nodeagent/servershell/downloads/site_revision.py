@@ -30,7 +30,7 @@ _LOG = logs.Log("servershell")
 Ask = Callable[[str, bytes], Awaitable[tuple[str, bytes]]]
 
 
-class SiteRevision:
+class SiteRevisionLookup:
     """Looks up the revision of the site whenever the server agent needs it."""
 
     def __init__(
@@ -88,12 +88,12 @@ class SiteRevision:
         """
         content, documents = revision.desired_content(own), revision.documents
         application, wanted = (
-            revision.application if documents.is_divided else "",
+            revision.application if documents.has_several_applications else "",
             revision.application_excerpt(content.digest, own),
         )
         assert wanted is not None
         addresses = joining.peers(wanted, own)
-        reports = await peer_replicas.fetch_reports(self._env, addresses, application)
+        reports = await peer_replicas.fetch_peer_states(self._env, addresses, application)
         waiting = {
             name: one.version
             for name, one in reports.items()
@@ -129,7 +129,7 @@ class SiteRevision:
             )
             if package is not None and (found := self._unpack(package)) is not None:
                 return found
-        return await self._from_coordinator(application, names.NO_VERSION) or _fail(
+        return await self._from_coordinator(application, names.NO_VERSION) or _raise_unreachable(
             "no server of the site has supplied its revision"
         )
 
@@ -139,17 +139,19 @@ class SiteRevision:
         """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
         first, generation = await self._fetch_chunk(application, 0), self._machine.content.version.generation
         if first.is_pending:
-            _fail("the coordinator has yet to put this server into the stage of the one that it replaces")
+            _raise_unreachable(
+                "the coordinator has yet to put this server into the stage of the one that it replaces"
+            )
         if not first.revision or names.Version(generation, first.revision) <= newer_than:
             return None
         if (known := self._found.get(names.Version(generation, first.revision))) is not None:
             return known
         package = first.data
         while len(package) < min(first.size_bytes, revision_package.PACKAGE_BYTES):
-            package += (await self._fetch_chunk(application, len(package))).data or _fail(
+            package += (await self._fetch_chunk(application, len(package))).data or _raise_unreachable(
                 "the coordinator's response is incomplete"
             )
-        return self._unpack(package) or _fail("the coordinator's response is invalid")
+        return self._unpack(package) or _raise_unreachable("the coordinator's response is invalid")
 
     async def _fetch_chunk(self, application: str, offset: int) -> revision_package.PackageResponse:
         own = self._env.own
@@ -162,12 +164,12 @@ class SiteRevision:
             return revision_package.PackageResponse()  # the coordinator or the relay runs an older release
         try:
             return (
-                _fail(f"the coordinator has not responded ({code})")
+                _raise_unreachable(f"the coordinator has not responded ({code})")
                 if code
                 else msgspec.json.decode(response, type=revision_package.PackageResponse)
             )
         except msgspec.DecodeError:
-            _fail("the coordinator's response cannot be read")
+            _raise_unreachable("the coordinator's response cannot be read")
 
     def _unpack(self, package: bytes) -> revision_package.VerifiedPackage | None:
         return revision_package.unpack(package, self._machine.content, self._machine.verifier.keyring)
@@ -186,5 +188,5 @@ class SiteRevision:
         return found
 
 
-def _fail(message: str) -> NoReturn:
+def _raise_unreachable(message: str) -> NoReturn:
     raise errors.UnreachableError(message)

@@ -68,7 +68,9 @@ class Reader:
                 hint="the keys come from the site relay or the coordinator; run `tiercast status` to check this server's connection",
             )
         keys, allowed = self._copy.keys(self._copy.index_range(*selection.bounds)), selection.allowed()
-        items = await _build(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
+        items = await _build_without_blocking(
+            len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed)))
+        )
         return kv.LocalKeys(
             generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
         )
@@ -86,12 +88,12 @@ class Reader:
             if previous is None or before != allowed or previous.generation != current.generation:
                 keys = self._copy.keys(self._copy.index_range(*selection.bounds))
                 present = ((entry.key, entry) for entry in _entries(current, keys, allowed))
-                events = await _build(
+                events = await _build_without_blocking(
                     len(keys), functools.partial(_events, present, allowed, current.revision)
                 )
                 yield self._changes(current, events, reset=True)
             elif changes := await self._copy.changes_between(previous, current, *selection.bounds):
-                events = await _build(
+                events = await _build_without_blocking(
                     len(changes), functools.partial(_events, changes, allowed, current.revision)
                 )
                 if events:
@@ -106,16 +108,16 @@ class Reader:
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
-                    f"this program's user may not read the key {_name(selection.key)}",
+                    f"this program's user may not read the key {_printable_key(selection.key)}",
                     hint="add the prefix to the `keys` parameter of the program's role",
                 )
             current = self._copy.current
             if current is not None and selection.overlaps(current.trees):
                 return current
             if not selection.overlaps(published := self._published()):
-                listed = ", ".join(map(_name, published)) or "none"
+                listed = ", ".join(map(_printable_key, published)) or "none"
                 raise errors.UsageError(
-                    f"{_name(selection.key)} is not published to this server (published prefixes: {listed})",
+                    f"{_printable_key(selection.key)} is not published to this server (published prefixes: {listed})",
                     hint="add the prefix to `keys.publish` in the document, or read the key from the coordinator",
                 )
             await self._copy.change_event.wait()
@@ -145,7 +147,7 @@ class Keys(Protocol):
     def granted_prefixes(self, uid: int) -> tuple[bytes, ...]: ...
 
 
-class LocalKeys:
+class PublishedKeysReplica:
     """Keeps one server's copy of the published keys up to date, and determines which local users may read which
     prefixes.
     """
@@ -204,7 +206,7 @@ class LocalKeys:
         return self._granted[uid]
 
 
-async def _build(keys: int, build: Callable[[], _T]) -> _T:
+async def _build_without_blocking(keys: int, build: Callable[[], _T]) -> _T:
     """Call `build` to create a response that contains `keys` keys. A large response is built in a thread, so that
     it does not block the event loop.
     """
@@ -237,7 +239,7 @@ def _uid(user: object) -> int | None:
     return None
 
 
-def _name(key: bytes) -> str:
+def _printable_key(key: bytes) -> str:
     return key[:200].decode(errors="backslashreplace")
 
 

@@ -13,7 +13,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 
 
-class SeenRole(msgspec.Struct, frozen=True):
+class LocalRole(msgspec.Struct, frozen=True):
     """A role that the configuration places on this server; `params` include those of its template."""
 
     type: str
@@ -34,7 +34,7 @@ class LocalView(msgspec.Struct, frozen=True):
     state: str
     """The server's membership state: `placed`, `parked` (unassigned) or `expelled` (revoked)."""
     address: str
-    roles: Mapping[names.RoleName, SeenRole]
+    roles: Mapping[names.RoleName, LocalRole]
 
 
 def build(
@@ -53,7 +53,7 @@ def build(
         )
     nodes = {role.name: node.name for node in topology.nodes(expanded, own.name) for role in node.roles}
     roles = {
-        role.name: SeenRole(role.type, nodes.get(role.name, ""), role.address, role.params)
+        role.name: LocalRole(role.type, nodes.get(role.name, ""), role.address, role.params)
         for role in expanded.by_server.get(own.name, ())
     }
     return LocalView(

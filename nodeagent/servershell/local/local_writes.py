@@ -24,7 +24,7 @@ from nodeagent.servershell.outbox import log, spool, uplink
 Kind = Literal["put", "delete", "send"]
 ID_CHARACTERS = 200
 BATCH_ENTRIES = 1000  # which keep the server agent busy for some tens of milliseconds
-_NO_ORIGIN = log.Origin()
+_NO_ORIGIN = log.SendIdentity()
 
 
 class LocalWrites:
@@ -76,7 +76,12 @@ class LocalWrites:
         )
 
     async def write(
-        self, kind: Kind, name: str, value: bytes, allowed: tuple[bytes, ...], origin: log.Origin = _NO_ORIGIN
+        self,
+        kind: Kind,
+        name: str,
+        value: bytes,
+        allowed: tuple[bytes, ...],
+        origin: log.SendIdentity = _NO_ORIGIN,
     ) -> tuple[kv.LocalWrite, Callable[[], bool]]:
         """Write to the server's disk. Return the result, and a function that says whether the coordinator has committed
         the write. `allowed` are the prefixes that the program may write.
@@ -91,7 +96,7 @@ class LocalWrites:
         if kind == "send":
             ((result, appended),) = await self._append(key, [(value, origin)], allowed)
             return result, lambda: stored.logs[appended.template].is_delivered(appended.position)
-        prefix = self._report_for(key)
+        prefix = self._report_prefix_for(key)
         template = self._reports[prefix]
         _check_permission(key, allowed)
         version, existed = await stored.report(
@@ -112,22 +117,22 @@ class LocalWrites:
             if not sender_id:
                 raise errors.UsageError("every entry of a batch must have an ID")
             _check_sizes(value, sender_id)
-        writes = [(value, log.Origin(sender_id)) for sender_id, value in entries]
+        writes = [(value, log.SendIdentity(sender_id)) for sender_id, value in entries]
         return [
             result for result, _ in await self._append(published_keys.absolute_key(name), writes, allowed)
         ]
 
     async def _append(
-        self, key: bytes, entries: Sequence[tuple[bytes, log.Origin]], allowed: tuple[bytes, ...]
+        self, key: bytes, entries: Sequence[tuple[bytes, log.SendIdentity]], allowed: tuple[bytes, ...]
     ) -> list[tuple[kv.LocalWrite, spool.AppendResult]]:
-        prefix = self._outbox_for(key)
+        prefix = self._outbox_prefix_for(key)
         listed = self._outboxes[prefix]
         _check_permission(prefix, allowed)
         results = zip(entries, await self._spool.send_many(listed, entries), strict=True)
         return [(self._confirm(one, origin, listed, prefix), one) for (_, origin), one in results]
 
     def _confirm(
-        self, appended: spool.AppendResult, origin: log.Origin, listed: str, prefix: bytes
+        self, appended: spool.AppendResult, origin: log.SendIdentity, listed: str, prefix: bytes
     ) -> kv.LocalWrite:
         beginning = prefix if appended.template == listed else self._prefix(appended.template)
         entry_id, is_repeated = appended.position.id, appended.is_repeated and bool(origin.id)
@@ -139,12 +144,12 @@ class LocalWrites:
         allowed: tuple[bytes, ...],
         connection: socket.socket,
         request: bytes,
-        parse: Callable[[bytes], tuple[bytes, log.Origin] | None],
+        parse: Callable[[bytes], tuple[bytes, log.SendIdentity] | None],
     ) -> send_bursts.Burst:
         """Serve `request` and the following requests of a connection, as long as `parse` finds an entry for the outbox
         `name` in them and the disk thread has no other work. Raises the errors of `write`.
         """
-        prefix = self._outbox_for(published_keys.absolute_key(name))
+        prefix = self._outbox_prefix_for(published_keys.absolute_key(name))
         listed = self._outboxes[prefix]
         _check_permission(prefix, allowed)
 
@@ -166,7 +171,7 @@ class LocalWrites:
         await self._spool.load()
         position = log.parse_position(name.rpartition("/")[2])
         for one in self._spool.logs.values():
-            if one.has_reached(position):
+            if one.has_entry_at_or_after(position):
                 return kv.LocalWrite(key=name, id=position.id), functools.partial(one.is_delivered, position)
         raise errors.UsageError(f"{upward_keys.format_key(key)} is not an entry of this server")
 
@@ -204,7 +209,7 @@ class LocalWrites:
             return ""
         return f"; this server still runs revision {running.version.revision}, so a prefix that was added later does not apply yet"
 
-    def _outbox_for(self, key: bytes) -> bytes:
+    def _outbox_prefix_for(self, key: bytes) -> bytes:
         """Return the one outbox whose prefix begins with the whole segments of `key`."""
         found = [prefix for prefix in self._outboxes if prefix.startswith(key.removesuffix(b"/") + b"/")]
         if len(found) != 1:
@@ -215,7 +220,7 @@ class LocalWrites:
             )
         return found[0]
 
-    def _report_for(self, key: bytes) -> bytes:
+    def _report_prefix_for(self, key: bytes) -> bytes:
         if len(key) > limits.STORE_KEY_BYTES:
             raise errors.TooLargeError(
                 f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})"

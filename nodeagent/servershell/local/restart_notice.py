@@ -13,7 +13,7 @@ from coordinator.host import clock, settings
 
 
 @contextlib.contextmanager
-def starting(layout: settings.ServerDirectoryLayout) -> Iterator[None]:
+def announcing_start(layout: settings.ServerDirectoryLayout) -> Iterator[None]:
     """Announce the agent that runs in the block. If the agent fails, senders no longer wait for it."""
     announce_start(layout)
     try:

@@ -163,7 +163,7 @@ class LocalViewServer:
                 try:
                     await self._answer(stream)
                 except errors.TiercastError as error:
-                    await _refuse(stream, error)
+                    await _send_error(stream, error)
         except _GONE as disconnect:
             _LOG.debug("a local client disconnected", reason=type(disconnect).__name__)
         finally:
@@ -196,7 +196,7 @@ class LocalViewServer:
             return
         if subject == "services":
             await _while_connected(
-                stream, functools.partial(self._send_services, stream, request, None if is_owner else uid)
+                stream, functools.partial(self._stream_services, stream, request, None if is_owner else uid)
             )
             return
         if not is_owner:
@@ -207,7 +207,7 @@ class LocalViewServer:
         else:
             await _while_connected(stream, functools.partial(self._stream_changes, stream, subject))
 
-    async def _send_services(
+    async def _stream_services(
         self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
     ) -> None:
         if self._watch_services is None:
@@ -275,12 +275,12 @@ class LocalViewServer:
         value = local_writes.decode_value(request.value, request.encoding)
         allowed = (b"",) if uid is None else self._keys.granted_prefixes(uid)
         if request.entries is not None:
-            await _send(stream, await writes.send_many(request.key, _batch(request), allowed))
+            await _send(stream, await writes.send_many(request.key, _parse_batch_entries(request), allowed))
             return
         if request.stored:
             written, is_committed = await writes.find(request.key, allowed)
         else:
-            origin = log.Origin(request.id, request.request)
+            origin = log.SendIdentity(request.id, request.request)
             written, is_committed = await writes.write(request.write, request.key, value, allowed, origin)
         await _send(stream, written)
 
@@ -319,14 +319,16 @@ def _parse_single_send(data: bytes) -> LocalRequest | None:
     )
 
 
-def _parse_entry(key: str, data: bytes) -> tuple[bytes, log.Origin] | None:
+def _parse_entry(key: str, data: bytes) -> tuple[bytes, log.SendIdentity] | None:
     request = _parse_single_send(data)
     if request is None or request.key != key:
         return None
-    return local_writes.decode_value(request.value, request.encoding), log.Origin(request.id, request.request)
+    return local_writes.decode_value(request.value, request.encoding), log.SendIdentity(
+        request.id, request.request
+    )
 
 
-def _batch(request: LocalRequest) -> list[tuple[str, bytes]]:
+def _parse_batch_entries(request: LocalRequest) -> list[tuple[str, bytes]]:
     if request.write != "send" or request.value or request.id or request.wait_s or request.stored:
         raise errors.UsageError("only a `send` without `value`, `id` and `wait_s` can have `entries`")
     entries = (request.entries or {}).items()
@@ -345,19 +347,19 @@ async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct | list[
         await stream.send(msgspec.json.encode(response) + b"\n")
 
 
-async def _refuse(stream: anyio.abc.SocketStream, error: errors.TiercastError) -> None:
+async def _send_error(stream: anyio.abc.SocketStream, error: errors.TiercastError) -> None:
     await _send(stream, ErrorResponse(error.message, error.code, error.hint))
 
 
 async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], Awaitable[None]]) -> None:
     """Run `follow`, which streams changes to a client, until it fails or the client disconnects."""
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_until_gone, stream, tasks.cancel_scope)
+        tasks.start_soon(_wait_for_disconnect, stream, tasks.cancel_scope)
         with contextlib.suppress(*_GONE):
             try:
                 await follow()
             except errors.TiercastError as error:
-                await _refuse(stream, error)
+                await _send_error(stream, error)
         tasks.cancel_scope.cancel()
 
 
@@ -385,7 +387,7 @@ async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> Lo
     return request
 
 
-async def _until_gone(stream: anyio.abc.SocketStream, scope: anyio.CancelScope) -> None:
+async def _wait_for_disconnect(stream: anyio.abc.SocketStream, scope: anyio.CancelScope) -> None:
     """Wait until the client disconnects; further input is ignored."""
     with contextlib.suppress(*_GONE):
         with contextlib.suppress(anyio.EndOfStream):

@@ -65,7 +65,7 @@ def measure(
     times: CpuTimes | None = None,
 ) -> machine_facts.Facts:
     """Return the facts about this machine. `programs` maps each role to the directory of its worker process."""
-    began, system, memory = clock.wall(), os.uname(), _kibibytes(procfs.PROC / "meminfo")
+    began, system, memory = clock.wall(), os.uname(), _read_proc_sizes(procfs.PROC / "meminfo")
     name, uptime_s, load = system.sysname, 0, (0.0, 0.0, 0.0)
     with contextlib.suppress(*_PROBLEMS):
         name = platform.freedesktop_os_release()["PRETTY_NAME"]
@@ -78,8 +78,8 @@ def measure(
         usage = _usage(programs, times)
     return machine_facts.Facts(
         now=(began + clock.wall()) / 2,  # the coordinator compares this time with the middle of its request
-        os=_text(name),
-        kernel=_text(f"{system.release} {system.machine}"),
+        os=_truncate_text(name),
+        kernel=_truncate_text(f"{system.release} {system.machine}"),
         uptime_s=uptime_s,
         cpus=os.cpu_count() or 0,
         load=load,
@@ -90,11 +90,11 @@ def measure(
     )
 
 
-def _text(value: str) -> str:
+def _truncate_text(value: str) -> str:
     return value.encode(errors="replace").decode()[: machine_facts.TEXT_CHARACTERS]
 
 
-def _kibibytes(path: pathlib.Path) -> dict[bytes, int]:
+def _read_proc_sizes(path: pathlib.Path) -> dict[bytes, int]:
     """Read the lines `Name: 123 kB` of a file in /proc, and return the values in bytes."""
     try:
         return {
@@ -125,7 +125,7 @@ def _disks(directory: pathlib.Path) -> Iterator[machine_facts.Disk]:
             if stats.f_blocks and pathlib.Path(mount).is_dir():
                 seen |= {mount, device}
                 yield machine_facts.Disk(
-                    _text(mount),
+                    _truncate_text(mount),
                     stats.f_blocks * stats.f_frsize,
                     stats.f_bavail * stats.f_frsize,
                     100 * stats.f_favail // stats.f_files if stats.f_files else 100,
@@ -137,7 +137,7 @@ def _mounts() -> Iterator[_Mount]:
     """Yield each mount. A file system that /etc/fstab declares as read-only does not count as local."""
     lines = (procfs.PROC / "filesystems").read_text(encoding="ascii").splitlines()
     local = ({line.strip() for line in lines if line.startswith("\t")} | _LOCAL_WITHOUT_DEVICE) - _ALWAYS_FULL
-    declared = _declared_options()
+    declared = _fstab_options()
     for line in (procfs.PROC / "self/mountinfo").read_bytes().splitlines():
         words = line.split(b" ")
         kind, _source, options = words[words.index(b"-", 6) + 1 :][:3]
@@ -151,7 +151,7 @@ def _mounts() -> Iterator[_Mount]:
         yield _Mount(path, words[2].decode(), is_local, state)
 
 
-def _declared_options() -> dict[str, list[bytes]]:
+def _fstab_options() -> dict[str, list[bytes]]:
     """Return the mount options in /etc/fstab, by mount point."""
     try:
         entries = [line.split() for line in FSTAB.read_bytes().splitlines()]
@@ -198,5 +198,5 @@ def _cpu_ticks(pid: int) -> int:
 
 
 def _memory_bytes(pid: int) -> int:
-    proportional = _kibibytes(procfs.PROC / f"{pid}/smaps_rollup").get(b"Pss")
+    proportional = _read_proc_sizes(procfs.PROC / f"{pid}/smaps_rollup").get(b"Pss")
     return proportional or procfs.memory_bytes(pid, resource.getpagesize()) or 0

@@ -100,10 +100,10 @@ def metric_families(
     yield values(
         "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
     )
-    yield from _of_roles(now, histories)
+    yield from _role_metrics(now, histories)
 
 
-def _of_roles(
+def _role_metrics(
     now: server_status.Status, histories: Mapping[str, program_messages.History]
 ) -> Iterator[measurements.Family]:
     roles = [role_status for node in now.nodes for role_status in node.roles]

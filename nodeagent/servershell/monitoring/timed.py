@@ -9,7 +9,7 @@ from coordinator.propagation import stopwatch
 from coordinator.propagation.protocol import events, messages
 
 
-class Timed(stopwatch.TimedMachine):
+class TimedAgent(stopwatch.TimedMachine):
     """Wraps the server agent's state machine, and records how long each revision takes to be stored and to become
     ready.
     """

@@ -40,7 +40,7 @@ _NAME = re.compile(rf"({messages.RUN_PATTERN})-(\d{{10}})")
 _LATEST_RUN_S = 0xF0000000  # a clock beyond the year 2097 must not make the names longer
 
 
-class Origin(NamedTuple):
+class SendIdentity(NamedTuple):
     """Identifies a `send`, so that a repetition is recognised. Either field may be empty."""
 
     id: str = ""
@@ -83,9 +83,11 @@ class Log:
         self._delivered = self._saved
         """For each run, the number of the last entry that is known to have entered the store."""
         self.pending = self.backlog_after(messages.START)
-        self._ids = sent_ids.SentIds(self._disk, IDS, self.has_reached, kept=IDS_KEPT, is_durable=True)
+        self._ids = sent_ids.SentIds(
+            self._disk, IDS, self.has_entry_at_or_after, kept=IDS_KEPT, is_durable=True
+        )
         self._requests = sent_ids.SentIds(
-            self._disk, REQUESTS, self.has_reached, kept=REQUESTS_KEPT, is_durable=False
+            self._disk, REQUESTS, self.has_entry_at_or_after, kept=REQUESTS_KEPT, is_durable=False
         )
         if self._files and self._files[-1].sender_bytes:
             self._ids.restore([entry.sender for entry in self._entries(self._files[-1]) if entry.sender])
@@ -119,7 +121,7 @@ class Log:
             return dict([*(file.last for file in self._files if file.last < last), last])
         return dict(position for line in text.split() if (position := parse_position(line)) != messages.START)
 
-    def has_reached(self, position: messages.Position) -> bool:
+    def has_entry_at_or_after(self, position: messages.Position) -> bool:
         """Return whether the outbox has a file that ends with this entry or a later one of its run."""
         return any(file.last.run == position.run and file.last >= position for file in tuple(self._files))
 
@@ -134,7 +136,7 @@ class Log:
     def newest_run(self) -> str:
         return self._files[-1].first.run if self._files else ""
 
-    def find(self, origin: Origin, value: bytes) -> sent_ids.EarlierEntry | None:
+    def find(self, origin: SendIdentity, value: bytes) -> sent_ids.EarlierEntry | None:
         """Return the entry that an earlier `send` with the same origin has appended, if there is one."""
         if origin.id:
             return self._ids.find(origin.id, value)
@@ -177,7 +179,7 @@ class Log:
         return self._cached[2]
 
     def append(
-        self, values: Sequence[bytes], origins: Sequence[Origin] = (), after_run: str = ""
+        self, values: Sequence[bytes], origins: Sequence[SendIdentity] = (), after_run: str = ""
     ) -> list[messages.Position]:
         """Append the leading values for which the outbox has room, and return their positions, which are all later
         than the run `after_run`. Raises `OSError` on failure.
@@ -208,7 +210,7 @@ class Log:
         )
         for index, record in zip((index for index, one in enumerate(sent) if one[0].id), ids, strict=True):
             entries[index] = records.Entry(*entries[index][:3], record)
-        self._extend(newest, entries)
+        self._append_to_file(newest, entries)
         newest.sender_bytes += len(ids) * records.SENDER_BYTES
         self._ids.commit(ids)
         self._requests.commit(requests)
@@ -219,7 +221,7 @@ class Log:
         )
         return positions
 
-    def _extend(self, file: _File, entries: list[records.Entry]) -> None:
+    def _append_to_file(self, file: _File, entries: list[records.Entry]) -> None:
         data = b"".join(records.encode(file.first.run, entry) for entry in entries)
         try:
             if file.size_bytes:

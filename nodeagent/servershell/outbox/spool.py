@@ -46,7 +46,7 @@ class _Call(msgspec.Struct):
 
 class _Write(msgspec.Struct):
     value: bytes
-    origin: log.Origin
+    origin: log.SendIdentity
     call: _Call
     outcome: _Outcome | None = None
 
@@ -89,7 +89,7 @@ class Spool:
             if not self._waiters:
                 self.awaited = anyio.Event()
 
-    async def run_io(self, work: Callable[[], _T]) -> _T:
+    async def run_file_operation(self, work: Callable[[], _T]) -> _T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
         self.interrupt()
         async with self._lock:
@@ -98,7 +98,7 @@ class Spool:
         return result
 
     async def lend_thread(self, work: Callable[[int], None]) -> None:
-        """Like `run_io`, for a function that waits for requests. It must return once the descriptor that it gets is
+        """Like `run_file_operation`, for a function that waits for requests. It must return once the descriptor that it gets is
         readable. If the thread has other work, the function is not called.
         """
         if self._lock.locked():
@@ -122,7 +122,7 @@ class Spool:
         if self._interruption is not None:
             os.eventfd_write(self._interruption, 1)
 
-    def send_in_thread(self, template: str, value: bytes, origin: log.Origin) -> AppendResult:
+    def send_in_thread(self, template: str, value: bytes, origin: log.SendIdentity) -> AppendResult:
         """Like `send`, for a function that `lend_thread` runs."""
         write = _Write(value, origin, _Call())
         self._append(template, [write])
@@ -134,7 +134,7 @@ class Spool:
         """Prepare the outboxes for the next server agent, which may be of an earlier release."""
         for one in self.logs.values():
             try:
-                await self.run_io(one.seal)
+                await self.run_file_operation(one.seal)
             except errors.TiercastError as error:
                 _LOG.warning("cannot sync the IDs of the outbox entries", reason=error.message)
 
@@ -157,9 +157,9 @@ class Spool:
             ) from error
 
     async def load(self) -> None:
-        """Read the directory, if it exists and has not been read yet. Raises the errors of `run_io`."""
+        """Read the directory, if it exists and has not been read yet. Raises the errors of `run_file_operation`."""
         if not self._is_loaded and self._root.exists():
-            await self.run_io(lambda: None)
+            await self.run_file_operation(lambda: None)
 
     def _load(self) -> None:
         self.logs = {one.template: one for one in log.open_all(self._root, self._clock, self._random)}
@@ -177,18 +177,18 @@ class Spool:
             _LOG.error("the reported keys are damaged and must be written again")
         self._is_loaded = True
 
-    def _with_space(self, write: Callable[[], _T]) -> _T:
+    def _retry_freeing_space(self, write: Callable[[], _T]) -> _T:
         """Call a function that writes. While the disk is full, delete copies of delivered entries and try again."""
-        while self.logs and _free_bytes(self._root) < FREE_BYTES and self._delete_oldest_copy():
+        while self.logs and _free_bytes(self._root) < FREE_BYTES and self._delete_oldest_delivered():
             pass
         while True:
             try:
                 return write()
             except OSError as error:
-                if error.errno not in {errno.ENOSPC, errno.EDQUOT} or not self._delete_oldest_copy():
+                if error.errno not in {errno.ENOSPC, errno.EDQUOT} or not self._delete_oldest_delivered():
                     raise
 
-    def _delete_oldest_copy(self) -> bool:
+    def _delete_oldest_delivered(self) -> bool:
         times = {key: at for key, one in self.logs.items() if (at := one.oldest_delivered_at) is not None}
         if not times:
             return False
@@ -202,18 +202,18 @@ class Spool:
 
     async def append(self, template: str, value: bytes) -> messages.Position:
         """Like `send`, for an entry without an origin."""
-        return (await self.send(template, value, log.Origin())).position
+        return (await self.send(template, value, log.SendIdentity())).position
 
-    async def send(self, template: str, value: bytes, origin: log.Origin) -> AppendResult:
+    async def send(self, template: str, value: bytes, origin: log.SendIdentity) -> AppendResult:
         """Append an entry durably, unless an earlier call with the same origin has. Concurrent calls share one write.
 
         Raises `NoSpaceError` if the outbox is full, `ConflictError` if the earlier entry has another value, and the
-        errors of `run_io`.
+        errors of `run_file_operation`.
         """
         return (await self.send_many(template, [(value, origin)]))[0]
 
     async def send_many(
-        self, template: str, entries: Sequence[tuple[bytes, log.Origin]]
+        self, template: str, entries: Sequence[tuple[bytes, log.SendIdentity]]
     ) -> list[AppendResult]:
         """Like `send`, for several entries in their order. If one fails, only those before it may have been appended."""
         call = _Call()
@@ -267,7 +267,7 @@ class Spool:
                 [one.value for one in new], [one.origin for one in new], after_run
             )
 
-        for write, position in zip(new, self._with_space(append) if new else (), strict=False):
+        for write, position in zip(new, self._retry_freeing_space(append) if new else (), strict=False):
             write.outcome = AppendResult(template, position)
 
     def _find_earlier(self, template: str, former: list[log.Log], write: _Write) -> _Outcome | None:
@@ -285,7 +285,7 @@ class Spool:
 
     async def report(self, template: str, name: bytes, value: bytes | None) -> tuple[int, bool]:
         """Set a reported key durably, or delete it if `value` is None. Return the version of the new state, and whether
-        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of `run_io`.
+        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of `run_file_operation`.
         """
 
         def write() -> tuple[int, bool]:
@@ -306,7 +306,7 @@ class Spool:
             return self.reports[template].version, name in old.values
 
         with anyio.CancelScope(shield=True):
-            result = await self.run_io(lambda: self._with_space(write))
+            result = await self.run_file_operation(lambda: self._retry_freeing_space(write))
         self.notify()
         return result
 

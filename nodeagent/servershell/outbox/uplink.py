@@ -42,7 +42,7 @@ class Route(msgspec.Struct, frozen=True):
     parents: Callable[[], parent_search.StreamSources]
     me: subscriber.Me
 
-    def is_covered_by(self, earlier: "Route | None") -> bool:
+    def keeps_receipt_valid(self, earlier: "Route | None") -> bool:
         """Return whether what the coordinator has reported on an earlier route still holds."""
         return (
             earlier is not None
@@ -76,7 +76,7 @@ class Uplink:
         if route is None or not (stored.logs or reports):
             return False
         return (
-            not route.is_covered_by(self._checked)
+            not route.keeps_receipt_valid(self._checked)
             or any(one.pending.entries for one in stored.logs.values())
             or any(stored.confirmed.get(template) is not stored.reports[template] for template in reports)
         )
@@ -129,13 +129,15 @@ class Uplink:
                     await parent.send(msgspec.msgpack.encode(hello))
                     session = sending.Session(nonce, _verify_receipt(await parent.receive(), route))
                 route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
-                await self._spool.run_io(functools.partial(self._handle_receipt, session, route, None))
+                await self._spool.run_file_operation(
+                    functools.partial(self._handle_receipt, session, route, None)
+                )
                 async with pipe.background_task_group() as tasks:
                     tasks.start_soon(self._receive, parent, session, route)
                     await self._send(parent, session, route)
         finally:
             self._receipt = None
-            await self._spool.run_io(self._save)
+            await self._spool.run_file_operation(self._save)
 
     def _save(self) -> None:
         for one in self._spool.logs.values():
@@ -145,7 +147,9 @@ class Uplink:
         while True:
             self._spool.notify()
             receipt = _verify_receipt(await parent.receive(), route)
-            await self._spool.run_io(functools.partial(self._handle_receipt, session, route, receipt))
+            await self._spool.run_file_operation(
+                functools.partial(self._handle_receipt, session, route, receipt)
+            )
             self._failures = 0
 
     def _handle_receipt(
@@ -167,24 +171,24 @@ class Uplink:
     async def _send(self, parent: pipe.Pipe, session: sending.Session, route: Route) -> None:
         """Send batches until there has been nothing to do for `LINGER_S`, or until the route has changed."""
         reported, reported_at = None, -BACKLOG_S
-        while self._route is not None and self._route.is_covered_by(route):
+        while self._route is not None and self._route.keeps_receipt_valid(route):
             changed, now = self._spool.changed, self._env.clock.monotonic()
             next_batch = functools.partial(self._next_batch, session, reported, now - reported_at)
-            batch = await self._spool.run_io(next_batch) if session.may_send else None
+            batch = await self._spool.run_file_operation(next_batch) if session.may_send else None
             if batch is not None:
                 reported, reported_at = batch.remaining, now
                 await parent.send(
                     statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch))
                 )
                 if batch.entries is not None and not batch.remaining.entries:
-                    await self._gather()
+                    await self._wait_for_more_entries()
                 continue
             with anyio.move_on_after(LINGER_S) as quiet:
                 await changed.wait()
             if quiet.cancelled_caught and not session.is_awaiting_receipt and not self._has_work:
                 return
 
-    async def _gather(self) -> None:
+    async def _wait_for_more_entries(self) -> None:
         """Let further entries accumulate for a moment, unless a program waits for a commit."""
         with anyio.move_on_after(GATHER_S):
             await self._spool.awaited.wait()
@@ -221,7 +225,7 @@ class Uplink:
         parts = []
         for template, one in self._spool.logs.items():
             part = one.backlog_after(positions.get(template, messages.START))
-            cause = self._cause(template, part)[: limits.DETAIL_CHARACTERS] if part.entries else ""
+            cause = self._backlog_cause(template, part)[: limits.DETAIL_CHARACTERS] if part.entries else ""
             parts.append(
                 msgspec.structs.replace(
                     part,
@@ -233,7 +237,7 @@ class Uplink:
             )
         return backlog.combine_backlogs(parts)
 
-    def _cause(self, template: str, waiting: backlog.Backlog) -> str:
+    def _backlog_cause(self, template: str, waiting: backlog.Backlog) -> str:
         if self._receipt is None:
             return self._problem
         outbox, name = self._receipt.outboxes.get(template), upward_keys.format_key(template)
@@ -249,7 +253,9 @@ class Uplink:
         """Describe the undelivered entries, or return None if this server has never had any."""
         try:
             await self._spool.load()
-            return await self._spool.run_io(lambda: self._backlog({})) if self._spool.logs else None
+            return (
+                await self._spool.run_file_operation(lambda: self._backlog({})) if self._spool.logs else None
+            )
         except errors.TiercastError as error:
             return backlog.Backlog(damaged_files=1, cause=error.message[: limits.DETAIL_CHARACTERS])
 

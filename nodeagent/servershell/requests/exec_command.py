@@ -34,7 +34,7 @@ _NO_SHELLS = ("", "nologin", "false")
 _LAST_READS = 64  # after the processes have exited, at most the content of a pipe is left
 
 
-def as_user(account: accounts.Account, variables: dict[str, str]) -> effects.Command:
+def exec_user_command_template(account: accounts.Account, variables: dict[str, str]) -> effects.Command:
     """Return the environment, directory and bounds of a command that runs as the `exec` user."""
     worker = account.home if pathlib.Path(account.home).is_dir() else "/"
     environment = {**fork_protocol.ENVIRONMENT, "HOME": worker, "USER": account.name, "LOGNAME": account.name}
@@ -86,7 +86,7 @@ class Command(exec_stream.Stream):
         try:
             status = await self._supervise(self._spawn(setting))
             state, detail = self._classify_exit(status)
-            input_bytes = self._count_input()
+            input_bytes = self._consumed_input_bytes()
         except (OSError, UnicodeError) as error:
             is_missing = isinstance(error, FileNotFoundError) and error.filename != setting.directory
             reason = "command not found" if is_missing else redaction.reason(error)
@@ -158,11 +158,11 @@ class Command(exec_stream.Stream):
         """Wait for the command, and end whatever is left of it. Return None if the command did not exit in time."""
         status = None
         with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
-            orphans.record(self._directory, self._role, process)
+            orphans.record_main_process(self._directory, self._role, process)
         try:
             async with anyio.create_task_group() as tasks:
                 for number in self._outputs:
-                    tasks.start_soon(self._collect, number)
+                    tasks.start_soon(self._collect_output, number)
                 if self._input_ends:
                     tasks.start_soon(self._pass_input)
                 with self._scope, anyio.move_on_after(self._order.timeout_s):
@@ -182,17 +182,17 @@ class Command(exec_stream.Stream):
         return status
 
     async def _pass_input(self) -> None:
-        await self._feed(self._input_ends[1])
+        await self._write_input_to(self._input_ends[1])
         os.close(self._input_ends.pop())
 
-    def _count_input(self) -> int:
+    def _consumed_input_bytes(self) -> int:
         """Return how many bytes the command has read from its standard input."""
         if not self._input_ends:
             return 0
         (unread,) = struct.unpack("i", fcntl.ioctl(self._input_ends[0], termios.FIONREAD, bytes(4)))
         return self._accepted - len(self._input) - int(unread)
 
-    async def _collect(self, number: int) -> None:
+    async def _collect_output(self, number: int) -> None:
         while True:
             if not self._is_limited:
                 await self._wait_for_space()

@@ -52,7 +52,7 @@ def open_within(directory: pathlib.Path, path: str) -> int:
         raise errors.RefusedError("the path cannot be resolved") from None
 
 
-class File:
+class FileReadSession:
     """A session that reads a file, up to the size that the file had when it was opened."""
 
     def __init__(self, descriptor: int) -> None:

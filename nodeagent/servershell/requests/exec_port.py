@@ -90,7 +90,7 @@ class Connection(exec_stream.Stream):
 
     async def _send(self, connection: socket.socket) -> None:
         try:
-            await self._feed(connection.fileno())
+            await self._write_input_to(connection.fileno())
         except OSError:  # the program's last response may still be unread
             self._failure = "the program closed the connection before it had read all of its input"
             self._has_input_ended = True

@@ -43,7 +43,7 @@ CHECK_S = 1.0
 TICKETS = 256  # unused ones; the oldest is forgotten first
 
 _LOG = logs.Log("exec")
-_Session = exec_stream.Stream | exec_file.File
+_Session = exec_stream.Stream | exec_file.FileReadSession
 
 
 class ExecPolicy(NamedTuple):
@@ -141,7 +141,7 @@ class ExecRequests:
         shutil.rmtree(self._directory, ignore_errors=True)
 
     def _expire_uploads(self) -> None:
-        exec_upload.expire(self._layout.root / UPLOADS, clock.SystemClock().wall())
+        exec_upload.delete_abandoned(self._layout.root / UPLOADS, clock.SystemClock().wall())
 
     async def issue_ticket(self, _request: None) -> str:
         """Issue the ticket for one session."""
@@ -171,7 +171,7 @@ class ExecRequests:
     def _command_template(self, terms: ExecPolicy, role_name: str) -> effects.Command:
         if not role_name:
             variables = {"TIERCAST_SERVER": terms.server, "TIERCAST_SITE": terms.site}
-            return exec_command.as_user(accounts.find(terms.consent.user, None), variables)
+            return exec_command.exec_user_command_template(accounts.find(terms.consent.user, None), variables)
         if (running := self._running(terms.roles.get(role_name, ""))) is None:
             raise errors.NotFoundError(f"{terms.server} does not run the role {role_name}")
         return exec_role.command_template(running, self._layout, self._launcher)
@@ -181,7 +181,9 @@ class ExecRequests:
         need = exec_policy.SessionNeeds()
         terms = self._admit(order.ticket, need)
         directory = self._state_directory(terms, order.role)
-        file = exec_file.File(await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path))
+        file = exec_file.FileReadSession(
+            await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path)
+        )
         _LOG.info("file opened", role=order.role, path=shlex.quote(order.path[:200]))
         self._begin(order.ticket, file, terms, need, file.run)
 
@@ -217,7 +219,7 @@ class ExecRequests:
     async def write(self, order: exec_orders.Write) -> exec_messages.InputStatus:
         """Pass input to a session."""
         session = self._session(order.ticket)
-        if isinstance(session, exec_file.File):
+        if isinstance(session, exec_file.FileReadSession):
             return exec_messages.InputStatus(0, 0, is_closed=True)
         return await session.write(order)
 

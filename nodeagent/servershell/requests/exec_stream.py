@@ -83,7 +83,7 @@ class Stream:
         self._is_half_closed = self._has_update = True
         self._notify()
 
-    async def _feed(self, descriptor: int) -> None:
+    async def _write_input_to(self, descriptor: int) -> None:
         """Write the input to a descriptor, and return when all of it is written. Raises `OSError`."""
         while True:
             await self._wait_until(lambda: bool(self._input) or self._has_input_ended)

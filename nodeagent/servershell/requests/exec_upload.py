@@ -34,7 +34,7 @@ OWN_FOLDER = "files"
 MODE = 0o644  # of a new file whose source is as open
 
 
-def expire(folder: pathlib.Path, wall: float) -> None:
+def delete_abandoned(folder: pathlib.Path, wall: float) -> None:
     """Delete the data of uploads that nobody has resumed."""
     with contextlib.suppress(OSError):
         for path in folder.iterdir():
@@ -42,7 +42,9 @@ def expire(folder: pathlib.Path, wall: float) -> None:
                 path.unlink()
 
 
-def _resolve(directory: pathlib.Path, order: exec_orders.Put) -> tuple[pathlib.Path, pathlib.Path]:
+def _resolve_destination(
+    directory: pathlib.Path, order: exec_orders.Put
+) -> tuple[pathlib.Path, pathlib.Path]:
     """Return the real state directory, and the path of the destination within it. Raises `RefusedError`."""
     try:
         root = pathlib.Path(os.path.realpath(directory))
@@ -97,7 +99,9 @@ def _copy_owner_and_mode(descriptor: int, model: os.stat_result, mode: int) -> N
     os.fsync(descriptor)
 
 
-def _publish(file: BinaryIO, partial: pathlib.Path, folder: int, name: str, source_mode: int) -> None:
+def _move_to_destination(
+    file: BinaryIO, partial: pathlib.Path, folder: int, name: str, source_mode: int
+) -> None:
     """Move the collected data to its destination, with the owner and the mode of the file that it replaces."""
     model, mode = os.fstat(folder), MODE
     with contextlib.suppress(FileNotFoundError):
@@ -111,12 +115,14 @@ def _publish(file: BinaryIO, partial: pathlib.Path, folder: int, name: str, sour
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-        _copy(file, folder, f".tiercast-{partial.name[:16]}", name, model, mode)
+        _copy_across_file_systems(file, folder, f".tiercast-{partial.name[:16]}", name, model, mode)
         partial.unlink()
     os.fsync(folder)
 
 
-def _copy(file: BinaryIO, folder: int, temporary: str, name: str, model: os.stat_result, mode: int) -> None:
+def _copy_across_file_systems(
+    file: BinaryIO, folder: int, temporary: str, name: str, model: os.stat_result, mode: int
+) -> None:
     """Publish a file on another file system."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(temporary, dir_fd=folder)
@@ -147,7 +153,7 @@ class Upload(exec_stream.Stream):
 
     def open(self) -> BinaryIO:
         """Check the destination, and open the data of earlier sessions. Raises `TiercastError` or `OSError`."""
-        root, _ = _resolve(self._directory, self._order)
+        root, _ = _resolve_destination(self._directory, self._order)
         self.partial.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         if self.partial.exists() and self.partial.stat().st_size <= self._order.size_bytes:
             self._accepted = self.partial.stat().st_size
@@ -181,8 +187,8 @@ class Upload(exec_stream.Stream):
         if (digest, self._accepted) != (self._order.digest, self._order.size_bytes):
             self.partial.unlink()
             return exec_messages.Outcome(exec_messages.CHANGED)
-        root, target = _resolve(self._directory, self._order)
+        root, target = _resolve_destination(self._directory, self._order)
         with _open_directory(root, target.parent, self._order.mode) as folder:
-            _publish(file, self.partial, folder, target.name, self._order.mode)
+            _move_to_destination(file, self.partial, folder, target.name, self._order.mode)
         path = os.fsencode(target).decode(errors="replace")
         return exec_messages.Outcome(exec_messages.SUCCEEDED, detail=path, digest=digest)

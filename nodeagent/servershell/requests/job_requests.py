@@ -50,7 +50,9 @@ class JobRequests:
         return {role: job_folder.Folder(self._directory, job.identity) for role, job in self._jobs().items()}
 
     def _report(self, folders: dict[str, job_folder.Folder], known: Mapping[str, str]) -> job_messages.Report:
-        jobs = {role: _since(folder.status(), known.get(role)) for role, folder in folders.items()}
+        jobs = {
+            role: _without_runs_before(folder.status(), known.get(role)) for role, folder in folders.items()
+        }
         if len(msgspec.json.encode(jobs)) > REPORT_BYTES:
             jobs = {role: msgspec.structs.replace(job, runs=job.runs[-2:]) for role, job in jobs.items()}
         failed = sorted(
@@ -101,7 +103,7 @@ class JobRequests:
         raise operations.RejectedError(job_messages.NO_RUN)
 
 
-def _since(status: job_messages.Status, run_id: str | None) -> job_messages.Status:
+def _without_runs_before(status: job_messages.Status, run_id: str | None) -> job_messages.Status:
     """Return a job's status without the runs before the given one."""
     first = next((index for index, run in enumerate(status.runs) if run.id == run_id), 0)
     return msgspec.structs.replace(status, runs=status.runs[first:])

@@ -25,7 +25,7 @@ ROLES = 1000  # roles whose exits are reported in one response, about 300 bytes 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,119}")
 
 
-class Programs:
+class ProgramRequests:
     """Answers requests for the logs and exits of one server's programs. `nodes` returns the server's current worker
     processes.
     """

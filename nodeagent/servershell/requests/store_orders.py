@@ -67,7 +67,7 @@ class StoreOrders:
         """
         async with self._turn:
             if order.address:
-                return await anyio.to_thread.run_sync(self._copy, order)
+                return await anyio.to_thread.run_sync(self._ensure_copy_running, order)
             if self._has_mic():
                 raise errors.InUseError(
                     "the store cannot be removed while the coordinator runs on this server"
@@ -97,7 +97,7 @@ class StoreOrders:
             return None
         return process if self._launcher.alive(process) else None
 
-    def _copy(self, order: orders.StoreOrder) -> bytes:
+    def _ensure_copy_running(self, order: orders.StoreOrder) -> bytes:
         """Start copying the coordinator's store to this server, unless the same copy is already in progress. Return
         the last status message of the copying process. Raises `OSError` on failure.
         """

@@ -14,7 +14,7 @@ Claims = Mapping[str, names.RoleName]
 """The role that holds each resource, by a description of the resource."""
 
 
-def claims(nodes: Iterable[topology.Node]) -> Claims:
+def held_resources(nodes: Iterable[topology.Node]) -> Claims:
     """Return the resources that the roles of these worker processes hold."""
     result = {}
     for node in nodes:

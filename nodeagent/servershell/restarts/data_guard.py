@@ -60,7 +60,7 @@ class Guard:
         self._since = now if is_over else self._since
         return is_over
 
-    def allows(
+    def allows_switch(
         self, own: objects.Admission | None, current: mirror.Content, wanted: mirror.Content, now: float
     ) -> bool:
         """Return whether the server may go from the revision `current` to `wanted`."""
@@ -78,7 +78,7 @@ class Guard:
             )
             if before and after and (departure := departures.pending(record, own.name, before, after)):
                 self.departures[record.name] = departure
-                self.reason = _describe(record, departure, naming.Names.from_revision(old))
+                self.reason = _describe_handover_wait(record, departure, naming.Names.from_revision(old))
         # A restored coordinator has not compared its revision with the one that runs here.
         is_restored = wanted.version.generation != current.version.generation
         if is_restored and not self.reason and (risk := data_sets.describe_data_risk_on(own.name, old, new)):
@@ -92,7 +92,7 @@ class Guard:
         return self._documents.site_excerpt(content.digest, own) if is_placed else None
 
 
-def _describe(
+def _describe_handover_wait(
     record: records.Record, departure: departures.RevisionPrerequisite, current: naming.Names
 ) -> str:
     record = current.record(record)

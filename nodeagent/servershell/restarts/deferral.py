@@ -61,7 +61,7 @@ _STATES = {
 }
 
 
-class Deferral:
+class PendingRestart:
     """Tracks one revision that waits for the conditions of its restart."""
 
     def __init__(self) -> None:
@@ -134,7 +134,7 @@ class Deferral:
 
     # --- time ----------------------------------------------------------------------------------------------------------
 
-    def poll_clock_due(self, now: float) -> bool:
+    def take_due_clock_reading(self, now: float) -> bool:
         """Return whether the caller should now read the wall clock and pass it to `check_conditions`. If so, also schedule the
         next reading.
         """
@@ -162,7 +162,9 @@ class Deferral:
         if self.schedule is None:
             return
         self._wall, self._failed, self._unready, self._is_doubtful = wall, failed, unready, is_doubtful
-        if self.schedule.lacks or (wall < self.schedule.frozen_until and not self._partners.has_switched):
+        if self.schedule.lacks or (
+            wall < self.schedule.frozen_until and not self._partners.any_uses_new_secret
+        ):
             self._open_until, self._turns_began = -math.inf, None
         elif self._is_in_window(self.schedule):
             self._open_until = now + GRACE_S
@@ -179,7 +181,9 @@ class Deferral:
         situation = restart_gate.Situation(
             wall=self._wall, zone=waiting.zone, is_clock_doubtful=self._is_doubtful
         )
-        return isinstance(restart_gate.may_restart(_restart(waiting), situation), restart_gate.RestartAllowed)
+        return isinstance(
+            restart_gate.may_restart(_restart_without_keep(waiting), situation), restart_gate.RestartAllowed
+        )
 
     def _turn_at(self, turn_s: float) -> float:
         """Return when this server's turn begins if each turn takes `turn_s`, or minus infinity before the first turn."""
@@ -193,7 +197,7 @@ class Deferral:
         turn_s = TURN_S if waiting.needs_clearance else QUICK_TURN_S
         return self._turns_began is not None and now >= self._turn_at(turn_s)
 
-    def _has_waited(self, waiting: planning.Schedule, now: float) -> bool:
+    def _are_earlier_turns_over(self, waiting: planning.Schedule, now: float) -> bool:
         """Return whether the earlier turns have ended or have used up their time."""
         return waiting.is_cleared or now >= self._turn_at(TURN_S)
 
@@ -202,7 +206,7 @@ class Deferral:
     @property
     def _unprotected_roles(self) -> Collection[names.RoleName]:
         """The roles of this server that `keep` does not protect."""
-        return {*self._failed, *self._unready, *self._partners.stranded_roles}
+        return {*self._failed, *self._unready, *self._partners.roles_counted_as_down}
 
     def _are_down(self, roles: Iterable[names.RoleName]) -> bool:
         listed = set(roles)
@@ -218,14 +222,16 @@ class Deferral:
             zone=waiting.zone,
             frozen_until=waiting.frozen_until,
             is_clock_doubtful=self._is_doubtful,
-            is_overtime=partners.is_invited or now < max(self._open_until, self._turn_at(TURN_S) + GRACE_S),
+            is_overtime=partners.any_waits_for_this_server
+            or now < max(self._open_until, self._turn_at(TURN_S) + GRACE_S),
             lacks=waiting.lacks,
             is_halted=waiting.is_held and not waiting.is_queued,
-            is_queued=waiting.is_queued and not (partners.is_impaired or self._are_down(waiting.repairs)),
+            is_queued=waiting.is_queued
+            and not (partners.is_rotation_impaired or self._are_down(waiting.repairs)),
             ahead="" if self._has_turn(waiting, now) else "the replicas that restart earlier",
             busy=self._postponement.status_note,
             partner=partners.wait_reason(now) if have_agreed else "",
-            is_following=partners.has_switched,
+            is_following=partners.any_uses_new_secret,
             is_past_deadline=now >= self._due_by,
         )
 
@@ -241,10 +247,10 @@ class Deferral:
         ):
             self._postponement.reset_responses()  # the programs may have agreed long ago
         have_agreed = self._postponement.is_over(
-            waiting.checks, {*self._failed, *self._partners.outdated_roles}
+            waiting.checks, {*self._failed, *self._partners.roles_with_rejected_secret}
         )
         situation = self._situation(waiting, now, have_agreed=have_agreed)
-        verdict = restart_gate.may_restart(_restart(waiting), situation)
+        verdict = restart_gate.may_restart(_restart_without_keep(waiting), situation)
         if isinstance(verdict, restart_gate.Wait):
             self.state, self.wait = _STATES[verdict.reason], verdict
         elif situation.is_past_deadline:
@@ -261,7 +267,7 @@ class Deferral:
 
     def _wait_for_permit(self, waiting: planning.Schedule, now: float) -> restart_gate.Wait:
         if self._denial:
-            self._is_late = self._is_late or self._has_waited(waiting, now)
+            self._is_late = self._is_late or self._are_earlier_turns_over(waiting, now)
             is_expected = waiting.permit and waiting.permit.after and not self._is_late
             return restart_gate.Wait(_Reason.TURN if is_expected else _Reason.KEEP, self._denial)
         is_silent = self._silent_since < math.inf
@@ -269,11 +275,11 @@ class Deferral:
 
     # --- busy programs -------------------------------------------------------------------------------------------------
 
-    def next_question(self, now: float) -> tuple[int, names.RoleName] | None:
+    def next_program_to_ask(self, now: float) -> tuple[int, names.RoleName] | None:
         """If it is time to ask a program whether it postpones the restart, return a sequence number and the role."""
         if self.schedule is None or self.state is not State.ASKING_PROGRAMS:
             return None
-        if (role := self._postponement.next_question(self.schedule.checks, now)) is None:
+        if (role := self._postponement.next_role_to_ask(self.schedule.checks, now)) is None:
             return None
         self._questions += 1
         return self._questions, role
@@ -291,9 +297,13 @@ class Deferral:
 
     # --- shared secrets ------------------------------------------------------------------------------------------------
 
-    def next_partners(self, now: float) -> Mapping[names.ServerName, str]:
+    def partners_due_for_poll(self, now: float) -> Mapping[names.ServerName, str]:
         """If it is time to ask the servers that share a rotated secret for their progress, return their addresses."""
-        return {} if self.is_due else self._partners.next_poll(now, is_closed=self.state is State.CLOSED)
+        return (
+            {}
+            if self.is_due
+            else self._partners.addresses_due_for_poll(now, is_closed=self.state is State.CLOSED)
+        )
 
     def on_partner_reports(self, reports: Mapping[names.ServerName, rotation.Progress], now: float) -> None:
         """Handle the progress of the servers that share a rotated secret. Servers that are offline are missing."""
@@ -332,11 +342,11 @@ class Deferral:
     def _request(self, waiting: planning.Schedule, now: float) -> restart_permits.Request:
         """Return the request for the replicas that serve. A server that follows a new secret takes no turn."""
         assert waiting.permit is not None
-        down, is_following = self._unprotected_roles, self._partners.has_switched
+        down, is_following = self._unprotected_roles, self._partners.any_uses_new_secret
         return msgspec.structs.replace(
             waiting.permit,
             restarts=tuple(one for one in waiting.permit.restarts if one[0] not in down),
-            has_waited=is_following or self._has_waited(waiting, now),
+            has_waited=is_following or self._are_earlier_turns_over(waiting, now),
             counts_fallbacks=is_following,
         )
 
@@ -345,7 +355,7 @@ class Deferral:
         waiting = self.schedule
         if waiting is None or not waiting.peers:
             return False
-        is_alone = waiting.is_cut_off or not waiting.relays or self._partners.has_switched
+        is_alone = waiting.is_cut_off or not waiting.relays or self._partners.any_uses_new_secret
         return (is_alone and len(waiting.relays) != 1) or now >= self._silent_since + TURN_S
 
     def on_permit_response(
@@ -410,17 +420,17 @@ class Deferral:
         code = messages.REPLICAS_DOWN if self.wait.reason is _Reason.KEEP else messages.TURN_PENDING
         if self.state is State.CLOSED and not self._is_in_window(self.schedule):
             code = messages.WINDOW_CLOSED
-        return code, _describe(self.wait, self.schedule)
+        return code, _describe_wait(self.wait, self.schedule)
 
 
-def _restart(waiting: planning.Schedule) -> restart_gate.Restart:
+def _restart_without_keep(waiting: planning.Schedule) -> restart_gate.Restart:
     """Return the restart without `keep`, which the permit enforces."""
     return restart_gate.Restart(
         names.ServerName(waiting.server), names.SiteName(""), objects.RestartConditions(waiting.period)
     )
 
 
-def _describe(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
+def _describe_wait(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
     """Explain a wait. Older coordinators read the last revision number in the message, and `restarts.POSTPONES`."""
     revision = f"revision {waiting.revision}"
     match wait.reason:

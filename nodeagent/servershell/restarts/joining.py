@@ -19,7 +19,7 @@ def peers(expanded: expansion.Expanded, own: objects.Admission) -> dict[names.Se
     return {name: place.control_address for name, place in places if place is not None}
 
 
-def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission) -> bool:
+def site_may_run_other_revision(target: objects.Target, active_body: bytes, own: objects.Admission) -> bool:
     """Return whether a window, a freeze or a rollout may keep a server's site on another revision than the active one."""
     if target.early is not None:
         return True
@@ -39,7 +39,7 @@ def may_wait(target: objects.Target, active_body: bytes, own: objects.Admission)
     )
 
 
-def describe_guess(revision: int) -> str:
+def unverified_start_warning(revision: int) -> str:
     """Return the warning of a server that has started a revision without a response from its site."""
     return (
         f"it started revision {revision} regardless of windows and freezes, because neither its site nor the coordinator "

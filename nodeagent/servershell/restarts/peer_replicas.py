@@ -144,7 +144,7 @@ def _of_ack(ack: messages.AckState | None) -> State:
     )
 
 
-async def fetch_reports(
+async def fetch_peer_states(
     env: driver.DriverEnv, addresses: Mapping[_Key, str], application: str = ""
 ) -> dict[_Key, State]:
     """Return the state of an application, or of the whole server, on each server that responds."""
@@ -171,7 +171,7 @@ async def query_replicas(
     """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
     result: dict[names.RoleName, bool] = {}
     for peer, report in (
-        await fetch_reports(env, {peer: peer.address for peer in peers}, application)
+        await fetch_peer_states(env, {peer: peer.address for peer in peers}, application)
     ).items():
         if report.not_ready is None or (report.is_due and peer.goes_first):
             down = frozenset(peer.roles)
@@ -187,7 +187,7 @@ async def fetch_progress(
     """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
     return {
         name: msgspec.structs.replace(report.progress, is_behind=report.target < own)
-        for name, report in (await fetch_reports(env, addresses, application)).items()
+        for name, report in (await fetch_peer_states(env, addresses, application)).items()
         if report.progress is not None
     }
 

@@ -142,10 +142,10 @@ def schedule(
         checks=() if owed.forced else postponement.checks(current, (role for role, _ in changing)),
         rotation=rotation,
     )
-    return _in_turn(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
+    return _with_turn_and_permit(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
 
 
-def _in_turn(
+def _with_turn_and_permit(
     planned: Schedule,
     restart_policy: objects.RestartPolicy,
     owed: objects.RestartConditions,
@@ -241,7 +241,7 @@ def _is_held_for_replicas(
     return is_listed and not (is_cut_off or restarts.overrides_halt(owed))
 
 
-def _has_seconds(expanded: expansion.Expanded, role: names.RoleName) -> bool:
+def _has_second_instance(expanded: expansion.Expanded, role: names.RoleName) -> bool:
     """Return whether a role has a second instance under its own name. Otherwise, the role has merely moved."""
     return any(second.name == role for second in expanded.seconds)
 
@@ -257,7 +257,7 @@ def _permit_request(
         (role, name)
         for role, name in changing
         if any(
-            other != role or _has_seconds(wanted, role)
+            other != role or _has_second_instance(wanted, role)
             for _, other in replica_sets.others_at_site(wanted, own.name, name)
         )
     )

@@ -62,7 +62,7 @@ class Postponement:
         """Return whether the programs have agreed in their last round, even if they are being asked again."""
         return self._has_agreed or all(role in failed for role, _ in wanted)
 
-    def next_question(self, wanted: Checks, now: float) -> names.RoleName | None:
+    def next_role_to_ask(self, wanted: Checks, now: float) -> names.RoleName | None:
         """Return the role to ask now, if any."""
         remaining = self._remaining(wanted)
         if self._outstanding is not None or now < self._ask_at or not remaining:

@@ -106,7 +106,7 @@ class Partners:
             self._rotation, self._reports, self._held_since = rotation, None, {}
             self._polled_at = self._polled_at if self._polled_at == math.inf else -math.inf
 
-    def next_poll(self, now: float, *, is_closed: bool) -> Mapping[names.ServerName, str]:
+    def addresses_due_for_poll(self, now: float, *, is_closed: bool) -> Mapping[names.ServerName, str]:
         """If it is time to ask the partners, return their addresses."""
         if self._rotation is None or now < self._polled_at + (CLOSED_POLL_S if is_closed else OPEN_POLL_S):
             return {}
@@ -125,7 +125,9 @@ class Partners:
     def _secrets(self) -> tuple[Secret, ...]:
         return () if self._rotation is None else self._rotation.secrets
 
-    def _uses(self, secret: Secret, roles: Collection[tuple[names.ServerName, names.RoleName]]) -> bool:
+    def _runs_new_version(
+        self, secret: Secret, roles: Collection[tuple[names.ServerName, names.RoleName]]
+    ) -> bool:
         """Return whether one of these roles is running with the new version of a secret."""
         reports = self._reports or {}
         return any(
@@ -133,45 +135,50 @@ class Partners:
         )
 
     @property
-    def has_switched(self) -> bool:
+    def any_uses_new_secret(self) -> bool:
         """Whether a partner already uses a new version, so that this server must follow."""
-        return any(self._uses(secret, self._leaders(secret)) for secret in self._secrets())
+        return any(
+            self._runs_new_version(secret, self._roles_to_follow(secret)) for secret in self._secrets()
+        )
 
-    def _leaders(self, secret: Secret) -> Collection[tuple[names.ServerName, names.RoleName]]:
+    def _roles_to_follow(self, secret: Secret) -> Collection[tuple[names.ServerName, names.RoleName]]:
         """Return the roles whose switch this server follows. A client follows its provider, if that responds."""
         assert self._rotation is not None
         has_provider = any(name in (self._reports or ()) for name, _ in secret.providers)
         return secret.providers if has_provider and not self._rotation.is_provider else secret.users
 
     @property
-    def is_invited(self) -> bool:
+    def any_waits_for_this_server(self) -> bool:
         """Whether a partner would start the rotation now, and waits for this server."""
         pins = {secret.pin for secret in self._secrets()}
         return any(one.invites and not pins.isdisjoint(one.wanted) for one in (self._reports or {}).values())
 
     @property
-    def is_impaired(self) -> bool:
+    def is_rotation_impaired(self) -> bool:
         """Whether a partner has switched, and a partner is offline or has failed with the revision."""
-        if self._rotation is None or self._reports is None or not self.has_switched:
+        if self._rotation is None or self._reports is None or not self.any_uses_new_secret:
             return False
         have_failed = (report.has_failed and not report.reason for report in self._reports.values())
         return any(have_failed) or not self._reports.keys() >= self._rotation.partners.keys()
 
     @property
-    def outdated_roles(self) -> frozenset[names.RoleName]:
+    def roles_with_rejected_secret(self) -> frozenset[names.RoleName]:
         """The roles of this server whose provider no longer accepts their version of a secret."""
         return frozenset(
-            role for one in self._secrets() if self._uses(one, one.providers) for role in one.clients
+            role
+            for one in self._secrets()
+            if self._runs_new_version(one, one.providers)
+            for role in one.clients
         )
 
     @property
-    def stranded_roles(self) -> frozenset[names.RoleName]:
-        """The `outdated_roles` roles, if the wait for another replica may never end. They count as down."""
-        return self.outdated_roles if self.is_impaired else frozenset()
+    def roles_counted_as_down(self) -> frozenset[names.RoleName]:
+        """The `roles_with_rejected_secret` roles, if the wait for another replica may never end. They count as down."""
+        return self.roles_with_rejected_secret if self.is_rotation_impaired else frozenset()
 
     def wait_reason(self, now: float) -> str:
         """Describe the partner for which this server must wait, or return an empty string."""
-        if self._rotation is None or self.has_switched:
+        if self._rotation is None or self.any_uses_new_secret:
             return ""
         if self._reports is None:
             return f"asking the other users of the secret {self._rotation.secrets[0].name}"
@@ -192,11 +199,11 @@ class Partners:
                     yield f"{partner} is downloading {report.lacks}"
                 elif report.may_be_busy and is_expected:
                     yield f"{partner} has a program that may postpone its restart"
-                elif name in providers and is_expected and not _has_lost(report, name, secret):
+                elif name in providers and is_expected and not _providers_lack_secret(report, name, secret):
                     yield f"{partner} must switch first"
 
 
-def _has_lost(report: Progress, server: names.ServerName, secret: Secret) -> bool:
+def _providers_lack_secret(report: Progress, server: names.ServerName, secret: Secret) -> bool:
     """Return whether a partner has switched, and its providers run with no version of the secret."""
     roles = (role for name, role in secret.providers if name == server)
     return report.has_failed and not report.reason and not any(map(report.running.get, roles))

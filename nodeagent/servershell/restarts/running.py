@@ -67,7 +67,7 @@ class RevisionTracker:
         self._server = server
         self._verifier = accepted
         self.revert_timer = revert_timer.RevertTimer(accepted.content.target)
-        self.deferral = deferral.Deferral()
+        self.deferral = deferral.PendingRestart()
         self.data_guard = data_guard.Guard(accepted.bodies.get, self.documents, application)
         self._conflict: _Conflict | None = None
         self._change: object = None
@@ -104,7 +104,7 @@ class RevisionTracker:
         to run ahead of its activation.
         """
 
-    def sibling(self, application: str) -> "RevisionTracker":
+    def tracker_for_application(self, application: str) -> "RevisionTracker":
         """Return a tracker for another application, which shares what concerns the whole server."""
         other = RevisionTracker(self._server, self._verifier, self._floor, application, self.documents)
         other.revert_timer, other.stock, other.data_guard.records = (
@@ -132,7 +132,7 @@ class RevisionTracker:
         return self._viewed[1]
 
     @property
-    def lost_message(self) -> str:
+    def lost_document_message(self) -> str:
         """Return a message if the document that this server was running is lost, and otherwise an empty string.
 
         The worker processes keep running until the document has been fetched again.
@@ -150,7 +150,7 @@ class RevisionTracker:
     @property
     def is_undecided(self) -> bool:
         """Whether it is still unknown which revision the server runs, so that no worker process may start or stop."""
-        return bool(self.lost_message) or self.is_looking_up or self.deferral.is_undecided
+        return bool(self.lost_document_message) or self.is_looking_up or self.deferral.is_undecided
 
     def resume(self, began: effective.ConfirmationStart, machine: str) -> None:
         """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
@@ -183,7 +183,7 @@ class RevisionTracker:
             self._verifier.in_use |= {content.digest}
             self.roles_from, self.is_guess = kept.roles_from, kept.is_guess
 
-    def note_start(self) -> None:
+    def mark_restore_complete(self) -> None:
         """Note that the server agent has restored all it can. Without a record of the running revision, the server
         will look up the revision of its site.
         """
@@ -215,7 +215,7 @@ class RevisionTracker:
         if newest is None:
             return None
         is_kept = self._kept is not None and self._kept.under >= newest.serial
-        if not (_may_wait(newest) or is_kept or any(one.has_data for one in everyone)):
+        if not (_may_delay_switch(newest) or is_kept or any(one.has_data for one in everyone)):
             return None
         groups: dict[tuple[tuple[bytes, ...], objects.RevisionPointer | None, int, bool], list[str]] = {}
         for one in everyone:
@@ -262,7 +262,7 @@ class RevisionTracker:
         self._plan(own, wanted, now)
         is_due = self.deferral.schedule is None or self.deferral.is_due
         if is_due and not self.lacks_to_revert and not self._awaits_document(own):
-            return wanted if self.data_guard.allows(own, current, wanted, now) else None
+            return wanted if self.data_guard.allows_switch(own, current, wanted, now) else None
         self.data_guard.release()
         if self.lacks_to_revert and current.target is None:
             # A new server needs a document to find its relays.
@@ -278,13 +278,13 @@ class RevisionTracker:
         """Pass the conditions of the `wanted` revision to `deferral`. A change to another application gives the waiting
         change a new revision number, but must not make its wait start again.
         """
-        waiting, is_divided = self.deferral.schedule, self.documents.is_divided
+        waiting, is_divided = self.deferral.schedule, self.documents.has_several_applications
         is_in_transit = self._awaits_document(own) or (
             wanted.digest == self.content.digest and self._lacks_prepared(own)
         )
         if is_divided and waiting is not None and is_in_transit:
             return
-        before, self._change = self._change, self._describe_change(own, wanted) if is_divided else None
+        before, self._change = self._change, self._change_fingerprint(own, wanted) if is_divided else None
         is_renumbered = is_divided and waiting is not None and before == self._change
         if is_renumbered and waiting and self.opened == (wanted.version.generation, waiting.revision):
             self.opened = wanted.version.generation, wanted.version.revision
@@ -293,7 +293,7 @@ class RevisionTracker:
             self.deferral.renumber(schedule)
         self.deferral.set_schedule(schedule, now)
 
-    def _describe_change(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
+    def _change_fingerprint(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
         site = (
             self.documents.site_excerpt(wanted.digest, own)
             if self.application == applications.DEFAULT
@@ -355,7 +355,9 @@ class RevisionTracker:
         is_placed = own is not None and own.state is objects.AdmissionState.PLACED
         if self.is_lost and own is not None and is_placed and wanted.target is not None:
             body = self._verifier.bodies.get(wanted.target.content.active.digest)
-            self.is_lost = body is not None and joining.may_wait(self.view(wanted.target.content), body, own)
+            self.is_lost = body is not None and joining.site_may_run_other_revision(
+                self.view(wanted.target.content), body, own
+            )
         self.is_looking_up = self.is_lost and is_placed and wanted.target is not None
         return self.is_looking_up
 
@@ -397,10 +399,10 @@ class RevisionTracker:
         return (
             ""
             if previous is None
-            else next(needs.items(previous, own.name).describe_missing(self._stock(previous)), "")
+            else next(needs.items(previous, own.name).describe_missing(self._available_items(previous)), "")
         )
 
-    def _stock(self, wanted: expansion.Expanded) -> frozenset[str]:
+    def _available_items(self, wanted: expansion.Expanded) -> frozenset[str]:
         """Return the items for which a switch to `wanted` need not wait. Only `default` waits for Tiercast's release."""
         release = (
             None if self.application == applications.DEFAULT else release_labels.current(wanted.document)
@@ -459,7 +461,7 @@ class RevisionTracker:
             return None
         target = self.view(wanted.target.content)
         self.keep.note_target(target, None if wanted.digest == self.content.digest else wanted.version)
-        is_default = self.documents.is_divided and self.application == applications.DEFAULT
+        is_default = self.documents.has_several_applications and self.application == applications.DEFAULT
         if is_default and owed_changes.removes_unknown_role(
             self.documents, self.content.digest, wanted.digest, own
         ):
@@ -494,7 +496,7 @@ class RevisionTracker:
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
         switch = planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body))
-        if self.documents.is_divided:
+        if self.documents.has_several_applications:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
@@ -502,7 +504,7 @@ class RevisionTracker:
             msgspec.structs.replace(owed, period=period),
             switch,
             is_cut_off=self.is_cut_off,
-            stock=self._stock(new),
+            stock=self._available_items(new),
         )
 
     def _read_whole(self, body: bytes) -> expansion.Expanded:
@@ -536,7 +538,7 @@ class RevisionTracker:
         return f"{target.content.version} was not confirmed {when}"
 
 
-def _may_wait(target: objects.Target) -> bool:
+def _may_delay_switch(target: objects.Target) -> bool:
     """Return whether a server may keep its revision for a time after it has accepted this target."""
     is_staged = any(
         one.early or one.restart_policy or one.joint_hold.is_held_by_halted_rollout

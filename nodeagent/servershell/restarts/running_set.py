@@ -95,13 +95,13 @@ class RevisionTrackers:
                 kept.under, part.signed, part.runs, part.roles_from, part.is_guess
             )
             for name in part.names:
-                self.by_name[name] = self.default.sibling(name)
+                self.by_name[name] = self.default.tracker_for_application(name)
                 self.by_name[name].restore(record, stored_body)
 
-    def note_start(self) -> None:
+    def mark_restore_complete(self) -> None:
         """See `Running.note_start`."""
         for one in self.by_name.values():
-            one.note_start()
+            one.mark_restore_complete()
 
     def record_to_save(self) -> effective.KeptRevision | None:
         """Return one record for all applications; see `Running.record_to_save`."""
@@ -113,7 +113,7 @@ class RevisionTrackers:
         """Decide which revision each application runs; see `Running.choose`."""
         target = self._verifier.content.target
         timer_starts = target is not None and self.default.revert_timer.update(target.content, now)
-        self._add_and_drop(own)
+        self._sync_trackers_with_target(own)
         due = {name: wanted for name, one in self.by_name.items() if (wanted := one.due_revision(own, now))}
         reasons = self._conflicts(due, own)
         if renewing := [
@@ -126,7 +126,7 @@ class RevisionTrackers:
         for name, one in self.by_name.items():
             one.start_if_allowed(own, due.get(name), now, conflict=reasons.get(name, ""))
         if len(self.by_name) > 1:
-            self._add_and_drop(
+            self._sync_trackers_with_target(
                 own
             )  # a switch may have ended the difference that kept a role with its application
         self._verifier.in_use = frozenset(self.digests.values())
@@ -134,7 +134,7 @@ class RevisionTrackers:
         self.documents.retain_only(self._verifier.in_use.union(pointer.digest for pointer in named))
         return timer_starts
 
-    def _add_and_drop(self, own: objects.Admission | None) -> None:
+    def _sync_trackers_with_target(self, own: objects.Admission | None) -> None:
         if (target := self._verifier.content.target) is None:
             return
         listed, active = by_application.application_names(target.content), target.content.active.digest
@@ -142,8 +142,8 @@ class RevisionTrackers:
         if not (listed or unlisted):
             return
         for name in (name for name in listed if name not in self.by_name):
-            self.by_name[name] = self.default.sibling(name)
-            self.by_name[name].inherit(self.tracker_for(self.documents.former_owner(name, active, own)))
+            self.by_name[name] = self.default.tracker_for_application(name)
+            self.by_name[name].inherit(self.tracker_for(self.documents.former_application(name, active, own)))
         self.documents.assign_roles(active, self.digests, own)
         if dropped := [name for name in unlisted if self._can_drop(name, own)]:
             self.by_name = {name: one for name, one in self.by_name.items() if name not in dropped}
@@ -160,9 +160,11 @@ class RevisionTrackers:
             return {}  # one revision has no conflicts
         current = self.nodes(own)
         wanted = {name: self.documents.nodes(due[name].digest, own, name) for name in due}
-        changing = {name: conflicts.claims(nodes) for name, nodes in wanted.items() if nodes != current[name]}
+        changing = {
+            name: conflicts.held_resources(nodes) for name, nodes in wanted.items() if nodes != current[name]
+        }
         if not changing:
             return {}
         return conflicts.blocked_applications(
-            {name: conflicts.claims(nodes) for name, nodes in current.items()}, changing
+            {name: conflicts.held_resources(nodes) for name, nodes in current.items()}, changing
         )

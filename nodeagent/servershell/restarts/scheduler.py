@@ -23,14 +23,14 @@ from nodeagent.servershell.restarts import running, running_set
 _IDS = 1 << 40  # for the requests of one scheduler
 
 
-class Reconsider(msgspec.Struct, frozen=True):
+class ChooseRevisionAgain(msgspec.Struct, frozen=True):
     """Tells the agent to choose again which revision the server runs."""
 
 
-Output = requests.Output | events.AskPeers | events.AskPartners | Reconsider
+Output = requests.Output | events.AskPeers | events.AskPartners | ChooseRevisionAgain
 
 
-class Scheduler:
+class RestartScheduler:
     """Connects the wait of a revision to the rest of the server agent."""
 
     def __init__(
@@ -52,9 +52,9 @@ class Scheduler:
         """Note whether the server has lost or regained contact with the coordinator."""
         was_cut_off = self._running.is_cut_off
         self._running.is_cut_off = self._parent.stale_since(now) is not None
-        return [] if self._running.is_cut_off == was_cut_off else [Reconsider()]
+        return [] if self._running.is_cut_off == was_cut_off else [ChooseRevisionAgain()]
 
-    def check_time(
+    def check_restart_conditions(
         self,
         wall: float,
         now: float,
@@ -71,13 +71,13 @@ class Scheduler:
         self._deferral.check_conditions(wall, now, failed, is_doubtful=is_doubtful, unready=unready)
         return self._advance(now)
 
-    def on_stock_changed(self, event: events.StockChanged) -> list[Output]:
+    def on_stock_changed(self, event: events.StoredItemsChanged) -> list[Output]:
         """Note which artifacts, releases or secrets the server holds."""
         self._running.stock[event.kind] = event.items
         is_waiting = self._deferral.schedule is not None or self._running.lacks_to_revert
-        return [Reconsider()] if is_waiting else []
+        return [ChooseRevisionAgain()] if is_waiting else []
 
-    def open_window(self, generation: int) -> int:
+    def override_window(self, generation: int) -> int:
         """Let the waiting revision start outside its maintenance window. Return its number, or 0 if there is none."""
         waiting = self._deferral.schedule
         revision = 0 if waiting is None else waiting.revision
@@ -97,8 +97,8 @@ class Scheduler:
 
     def _advance(self, now: float) -> list[Output]:
         if self._deferral.is_due:
-            return [Reconsider()]
-        partners = self._deferral.next_partners(now)
+            return [ChooseRevisionAgain()]
+        partners = self._deferral.partners_due_for_poll(now)
         polls = [events.AskPartners(partners, self._running.application)] if partners else []
         return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
 
@@ -109,7 +109,7 @@ class Scheduler:
 
     def _ask_program(self, now: float) -> list[Output]:
         """Ask a program with `restart_when` whether it postpones the restart."""
-        if (due := self._deferral.next_question(now)) is None:
+        if (due := self._deferral.next_program_to_ask(now)) is None:
             return []
         number, role = due
         owner, verb = self._owner(2 * number + 1), operations.MAY_RESTART.name
@@ -152,30 +152,30 @@ class Schedulers:
         worker_link: Callable[[names.RoleName], names.LinkId | None],
     ) -> None:
         self._revisions, self._connections = revisions, (parent, asks, worker_link)
-        self._known: dict[running.RevisionTracker, Scheduler] = {}
+        self._known: dict[running.RevisionTracker, RestartScheduler] = {}
         self._slots = itertools.count()
 
-    def _all(self) -> dict[running.RevisionTracker, Scheduler]:
+    def _all(self) -> dict[running.RevisionTracker, RestartScheduler]:
         self._known = {
-            one: self._known.get(one) or Scheduler(one, *self._connections, next(self._slots))
+            one: self._known.get(one) or RestartScheduler(one, *self._connections, next(self._slots))
             for one in self._revisions.by_name.values()
         }
         return self._known
 
     def check_contact(self, now: float) -> list[Output]:
-        """See `Scheduler.check_contact`."""
+        """See `RestartScheduler.check_contact`."""
         return _merge_outputs(one.check_contact(now) for one in self._all().values())
 
-    def check_time(
+    def check_restart_conditions(
         self,
         clock: events.WallClock,
         now: float,
         ack: messages.AckState,
         reported: Sequence[messages.RoleAck],
     ) -> list[Output]:
-        """See `Scheduler.check_time`. `ack` is the server's own ack."""
+        """See `RestartScheduler.check_restart_conditions`. `ack` is the server's own ack."""
         return _merge_outputs(
-            one.check_time(
+            one.check_restart_conditions(
                 clock.wall,
                 now,
                 by_application.ack_for_applications(ack, (revision.application,)).roles,
@@ -186,31 +186,31 @@ class Schedulers:
             if revision.deferral.schedule is not None
         )
 
-    def on_stock_changed(self, event: events.StockChanged) -> list[Output]:
-        """See `Scheduler.on_stock_changed`."""
+    def on_stock_changed(self, event: events.StoredItemsChanged) -> list[Output]:
+        """See `RestartScheduler.on_stock_changed`."""
         return _merge_outputs(one.on_stock_changed(event) for one in self._all().values())
 
-    def open_window(self, generation: int) -> int:
+    def override_window(self, generation: int) -> int:
         """Open the window of every application. Return the newest waiting revision, or 0 if there is none."""
-        return max(one.open_window(generation) for one in self._all().values())
+        return max(one.override_window(generation) for one in self._all().values())
 
     def on_response(self, answer: requests.Answered, now: float) -> list[Output]:
-        """See `Scheduler.on_response`."""
+        """See `RestartScheduler.on_response`."""
         return _merge_outputs(
             one.on_response(answer, now) for one in self._all().values() if one.slot == -answer.id // _IDS
         )
 
     def on_peer_reports(self, event: events.PeersResponded, now: float) -> list[Output]:
-        """See `Scheduler.on_peer_reports`."""
+        """See `RestartScheduler.on_peer_reports`."""
         one = self._scheduler_for(event.request.application or applications.DEFAULT)
         return [] if one is None else one.on_peer_reports(event, now)
 
     def on_partner_reports(self, event: events.PartnersResponded, now: float) -> list[Output]:
-        """See `Scheduler.on_partner_reports`."""
+        """See `RestartScheduler.on_partner_reports`."""
         one = self._scheduler_for(event.application)
         return [] if one is None else one.on_partner_reports(event, now)
 
-    def _scheduler_for(self, application: str) -> Scheduler | None:
+    def _scheduler_for(self, application: str) -> RestartScheduler | None:
         revision = self._revisions.by_name.get(application)
         return None if revision is None else self._all()[revision]
 
@@ -218,5 +218,5 @@ class Schedulers:
 def _merge_outputs(groups: Iterable[list[Output]]) -> list[Output]:
     """Join the outputs of several schedulers, so that the agent chooses its revisions only once."""
     outputs = [output for group in groups for output in group]
-    others: list[Output] = [output for output in outputs if not isinstance(output, Reconsider)]
-    return others if len(others) == len(outputs) else [*others, Reconsider()]
+    others: list[Output] = [output for output in outputs if not isinstance(output, ChooseRevisionAgain)]
+    return others if len(others) == len(outputs) else [*others, ChooseRevisionAgain()]

@@ -42,7 +42,7 @@ class Documents:
         self._composed: tuple[Digests, expansion.Expanded] | None = None
 
     @property
-    def is_divided(self) -> bool:
+    def has_several_applications(self) -> bool:
         """Whether the server runs several applications."""
         return len(self._applications) > 1
 
@@ -50,7 +50,7 @@ class Documents:
         """Return the excerpt for this server's site, or None if the server lacks the document."""
         if own != self._own:
             self._own, self._sites = own, {}
-            self._forget_division()
+            self._clear_application_caches()
         if (body := self._body(digest)) is None:
             return None
         if digest not in self._sites:
@@ -66,7 +66,7 @@ class Documents:
     ) -> expansion.Expanded | None:
         """Return the site's excerpt in which the servers run only the roles of one application."""
         site = self.site_excerpt(digest, own)
-        if site is None or not self.is_divided:
+        if site is None or not self.has_several_applications:
             return site
         if (digest, application) not in self._parts:
             self._parts[digest, application] = self.restrict_to(site, application)
@@ -74,9 +74,9 @@ class Documents:
 
     def restrict_to(self, expanded: expansion.Expanded, application: str) -> expansion.Expanded:
         """Return a view of any document in which the servers run only the roles of one application."""
-        if not self.is_divided:
+        if not self.has_several_applications:
             return expanded
-        owner = self._owner_in(expanded)
+        owner = self._application_lookup_for(expanded)
         return applications.restrict_roles(expanded, lambda placed: owner(placed) == application)
 
     def nodes(
@@ -101,8 +101,12 @@ class Documents:
             return {}
         if digest not in self._nodes:
             by_application = self._nodes[digest] = {}
-            owner = self._owner_in(site) if self.is_divided else lambda _placed: applications.DEFAULT
-            for node in placement.nodes(own, site):
+            owner = (
+                self._application_lookup_for(site)
+                if self.has_several_applications
+                else lambda _placed: applications.DEFAULT
+            )
+            for node in placement.desired_workers(own, site):
                 by_application.setdefault(owner(node.roles[0]), []).append(node)
         return self._nodes[digest]
 
@@ -115,7 +119,9 @@ class Documents:
 
     # --- owners ------------------------------------------------------------------------------------------------------
 
-    def former_owner(self, application: str, active: names.Digest, own: objects.Admission | None) -> str:
+    def former_application(
+        self, application: str, active: names.Digest, own: objects.Admission | None
+    ) -> str:
         """Return the application that has so far run the roles which the active document gives to `application`."""
         site = self.site_excerpt(active, own)
         owners = (
@@ -129,7 +135,7 @@ class Documents:
         """Assign the roles to the applications in `running`, according to the active document."""
         before = self._applications, self._declared, self._templates, self.owners
         self._applications = frozenset(running)
-        if not self.is_divided:
+        if not self.has_several_applications:
             self._declared, self._templates, self.owners = {}, {}, {}
         elif (site := self.site_excerpt(active, own)) is not None:
             document = site.document
@@ -139,7 +145,7 @@ class Documents:
             self._templates = applications.by_template(document)
             self.owners = self._next_owners(active, running, own)
         if before != (self._applications, self._declared, self._templates, self.owners):
-            self._forget_division()
+            self._clear_application_caches()
 
     def _next_owners(
         self, active: names.Digest, running: Digests, own: objects.Admission | None
@@ -162,10 +168,10 @@ class Documents:
     def _own_roles(self, site: expansion.Expanded | None) -> tuple[_Role, ...]:
         return () if site is None or self._own is None else site.by_server.get(self._own.name, ())
 
-    def _forget_division(self) -> None:
+    def _clear_application_caches(self) -> None:
         self._parts, self._nodes, self._composed = {}, {}, None
 
-    def _owner_in(self, expanded: expansion.Expanded) -> Callable[[_Role], str]:
+    def _application_lookup_for(self, expanded: expansion.Expanded) -> Callable[[_Role], str]:
         """Return a function that gives the application of each role of a document. Roles that share a worker process in
         a revision from before the applications stay together.
         """

@@ -46,7 +46,7 @@ class _Watch:
         self.valid_until = 0.0
 
 
-class Directory:
+class ServiceDirectory:
     """The services of this server and its site."""
 
     def __init__(self, machine: core.Shell, env: driver.DriverEnv, tasks: anyio.abc.TaskGroup) -> None:
@@ -81,9 +81,11 @@ class Directory:
         planned = (
             () if own is None or expanded is None else planned_services.list_for_server(expanded, own.name)
         )
-        return service_messages.build_list(own_services.apply_acks(planned, self._machine.nodes.values()))
+        return service_messages.build_list(
+            own_services.with_current_states(planned, self._machine.nodes.values())
+        )
 
-    def _has_all_workers(self) -> bool:
+    def _have_all_workers_reported(self) -> bool:
         return not any(map(own_services.is_reconnecting, self._machine.nodes.values()))
 
     async def serve_peer(self, stream: streams.Stream, admission: bytes) -> None:
@@ -91,7 +93,7 @@ class Directory:
         sent: service_stream.Report | None = None
         authorized_by: mirror.Content | None = None
         with self._observing():
-            await self._wait_until(self._has_all_workers, RECONNECT_S)
+            await self._wait_until(self._have_all_workers_reported, RECONNECT_S)
             while True:
                 if authorized_by is not self._machine.content:  # the peer may have been revoked since
                     authorized_by = self._machine.content
@@ -114,7 +116,7 @@ class Directory:
         with self._observing(), self._reading() as watch:
             self._follow_revisions(watch)
             await self._wait_until(
-                lambda: watch.site.is_settled and self._has_all_workers(), peer_replicas.RESPONSE_S
+                lambda: watch.site.is_settled and self._have_all_workers_reported(), peer_replicas.RESPONSE_S
             )
             sent = None
             while True:

@@ -13,19 +13,21 @@ if TYPE_CHECKING:
     from nodeagent.servershell.services import directory
 
 
-class Services:
-    """The server agent's entry points to `directory.Directory`."""
+class LazyServiceDirectory:
+    """The server agent's entry points to `directory.ServiceDirectory`."""
 
     def __init__(
         self, machine: core.Shell, env: driver.DriverEnv, get_tasks: Callable[[], anyio.abc.TaskGroup]
     ) -> None:
         self._machine, self._env, self._get_tasks = machine, env, get_tasks
-        self._directory: directory.Directory | None = None
+        self._directory: directory.ServiceDirectory | None = None
 
-    def _load(self) -> "directory.Directory":
+    def _load(self) -> "directory.ServiceDirectory":
         from nodeagent.servershell.services import directory  # noqa: PLC0415 the purpose of this module
 
-        self._directory = self._directory or directory.Directory(self._machine, self._env, self._get_tasks())
+        self._directory = self._directory or directory.ServiceDirectory(
+            self._machine, self._env, self._get_tasks()
+        )
         return self._directory
 
     def notify(self) -> None:

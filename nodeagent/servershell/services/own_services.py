@@ -15,7 +15,7 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
 
 
-def apply_acks(
+def with_current_states(
     planned: Iterable[service_messages.Service], workers: Iterable[node.Node]
 ) -> tuple[service_messages.Service, ...]:
     """Return the server's `planned` services with their current states."""

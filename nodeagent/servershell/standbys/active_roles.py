@@ -48,7 +48,7 @@ class WorkerSummary(msgspec.Struct, frozen=True):
     stopped: bool
 
 
-class Storage(msgspec.Struct, frozen=True):
+class DataSettings(msgspec.Struct, frozen=True):
     """What a role's parameters say about its data. None stands for a parameter that is unknown."""
 
     directory: str | None = None
@@ -63,16 +63,16 @@ class Storage(msgspec.Struct, frozen=True):
     declares_data: bool = True
 
 
-def storage(
+def data_settings(
     placed: expansion.PlacedRole | None, *, expects_files: bool, is_mode_0_5: bool = False
-) -> Storage:
+) -> DataSettings:
     """Return what a role's parameters say about its data. Only the role host resolves `data_directory`. In the
     compatibility mode 0.5, every role counts as declaring data.
     """
     if placed is None:
-        return Storage(expects_files=expects_files)
+        return DataSettings(expects_files=expects_files)
     params = placed.params
-    return Storage(
+    return DataSettings(
         str(params.get("directory", "")),
         None,
         bool(params.get("stateful")),
@@ -129,7 +129,7 @@ def record_active(
         for one in active
     }
     try:
-        active_state.note_followed(layout.root, entries, complete=complete)
+        active_state.merge_active_instances(layout.root, entries, complete=complete)
     except OSError as error:
         _LOG.warning("cannot store the active instances", reason=redaction.reason(error))
         return False
@@ -143,7 +143,7 @@ def write_grant(
     fails, in which case the instance may still follow an older grant.
     """
     until_s = 0.0 if math.isinf(order.until_s) else order.until_s
-    grant = active_state.Grant(
+    grant = active_state.ModeGrant(
         Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare,
         order.marker, order.lease_s, order.excuse, order.cleared,
     )  # fmt: skip
@@ -152,7 +152,9 @@ def write_grant(
             old = active_state.read_grant(folder, order.role)
             if old is None:
                 folder.mkdir(mode=0o700, exist_ok=True)
-            if old != grant and not (old is not None and renewals.renew(folder, order.role, old, grant)):
+            if old != grant and not (
+                old is not None and renewals.try_renew_in_memory(folder, order.role, old, grant)
+            ):
                 # A renewal need not survive a power cut, which ends every finite lease.
                 renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence
                 active_state.write_grant(folder, order.role, grant, durable=not renews)
@@ -162,7 +164,7 @@ def write_grant(
     return True
 
 
-def can_write(layout: settings.ServerDirectoryLayout) -> bool:
+def can_write_grants(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether the disk accepts a grant again."""
     try:
         atomic_file.replace(layout.root, _PROBE, b"probe", durable=True)
@@ -196,7 +198,7 @@ def instance_state(
     layout: settings.ServerDirectoryLayout,
     present: Sequence[WorkerSummary],
     role: names.RoleName,
-    directory: Storage | str | None = None,
+    directory: DataSettings | str | None = None,
     due: Callable[[activity.InstanceReport], standby.Marker | None] | None = None,
 ) -> activity.InstanceReport:
     """Return the failover state of a role's instance on this server. If several worker processes report a state for
@@ -205,9 +207,9 @@ def instance_state(
     `directory` says where the data is. A string is the role's parameter of that name. If `due` is given, the state
     describes the data too, and the marker that `due` returns is written first.
     """
-    kept = directory if isinstance(directory, Storage) else Storage(directory)
+    kept = directory if isinstance(directory, DataSettings) else DataSettings(directory)
     states = {one.mode: one for one in active_state.states(layout.nodes, role)}
-    folder = active_state.path_in(layout.state, role)
+    folder = active_state.cached_path(layout.state, role)
     if kept.is_plain:  # the last report of the former instance does not describe the program that follows it
         states.pop(Mode.STOPPED, None)
     reported = next((states[mode] for mode in _WORDS if mode in states), None)
@@ -224,19 +226,19 @@ def instance_state(
     else:
         may_run = any(not worker.stopped and (role in worker.roles or not worker.roles) for worker in present)
         report = activity.InstanceReport(role, activity.UNKNOWN if may_run else activity.STOPPED)
-        if (stop := instance_data.read_stop(folder)) is not None:
+        if (stop := instance_data.read_planned_stop(folder)) is not None:
             report = replace(report, stop_problem=stop.problem, position=stop.position, planned=True)
         elif safe_files.exists(folder / active_state.RUNNING, folder):
             report = replace(report, stop_problem=active_state.INTERRUPTED)
     report = replace(
-        report, was_active=safe_files.exists(active_state.path_in(folder, active_state.FENCE), folder)
+        report, was_active=safe_files.exists(active_state.cached_path(folder, active_state.FENCE), folder)
     )
     if due is None:
         return report
     data = instance_data.InstanceData(folder, kept.directory, kept.data_directory)
     has_run = (
         report.was_active
-        or data.has_content()
+        or data.has_state_files()
         or exits.history_path(str(layout.logs / f"{role}.log")).exists()
     )
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
@@ -258,7 +260,7 @@ def _write_due_marker(
     data: instance_data.InstanceData,
     instance_report: activity.InstanceReport,
     due: Callable[[activity.InstanceReport], standby.Marker | None],
-    kept: Storage,
+    kept: DataSettings,
     *,
     may_write: bool,
 ) -> activity.InstanceReport:
@@ -285,4 +287,4 @@ def _write_due_marker(
 def _folders(
     layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName
 ) -> list[pathlib.Path]:
-    return [active_state.path_in(layout.nodes, worker.name) for worker in present if role in worker.roles]
+    return [active_state.cached_path(layout.nodes, worker.name) for worker in present if role in worker.roles]

@@ -103,7 +103,7 @@ class Failover:
                 await self._advance()
                 self._withdraw_grants()
                 self._connect(tasks)
-                await self._note_holders(self._own_records(), self._followed_sets)
+                await self._record_active_instances(self._own_records(), self._followed_sets)
                 self._advanced, advanced = anyio.Event(), self._advanced
                 advanced.set()
                 live = [
@@ -127,7 +127,7 @@ class Failover:
             ):
                 await self._advanced.wait()
 
-    def _follow_mode(self) -> None:
+    def _apply_compatibility_mode(self) -> None:
         """Tell the votes whether the system or this server is in the compatibility mode 0.5."""
         target = self._machine.content.target
         if target is not self._mode_target:
@@ -154,7 +154,7 @@ class Failover:
             )
         self.votes.is_leaving = self.votes.is_leaving or machine.workers.is_stopping
         self.votes.departures = machine.revisions.departures
-        self._follow_mode()
+        self._apply_compatibility_mode()
         await self.votes.advance()
         self._advanced_at = active_state.now_s()
         for one in self.votes.participants.values():
@@ -190,7 +190,7 @@ class Failover:
             if before != [participant.vote for participant in self.votes.participants.values()]:
                 self.notify()
             data = await self.votes.reports(
-                (*(report.vote.record.name for report in reports), *self.votes.held_sets)
+                (*(report.vote.record.name for report in reports), *self.votes.sets_with_local_holder)
             )
             answer = activity.Answer(0.0, (), reports=data)  # the reports have their own timestamps
         if decisions.followed is None:
@@ -212,7 +212,7 @@ class Failover:
             request = msgspec.msgpack.decode(data, type=Request)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError("cannot read the failover request that another server sent") from error
-        self._check_machine(sender, request.claim)
+        self._check_not_duplicate_machine(sender, request.claim)
         is_invited = self.votes.join_sets(request.sets)
         if self.votes.on_server_reports(sender, records.decode(request.reports)) or is_invited:
             self.notify()
@@ -230,7 +230,7 @@ class Failover:
                 "cannot exchange failover reports with a server whose identity has been revoked"
             )
 
-    def _check_machine(self, server: names.ServerId, claim: messages.Claim | None) -> None:
+    def _check_not_duplicate_machine(self, server: names.ServerId, claim: messages.Claim | None) -> None:
         """Raise `IdentityError` for a copy of a server whose original is sending reports. A copy must not even read
         this server's reports, because it would take the original's lease for its own.
         """
@@ -257,11 +257,11 @@ class Failover:
     # --- connections to other servers -------------------------------------------------------------------------------
 
     def _connect(self, tasks: anyio.abc.TaskGroup) -> None:
-        self._find_followed()
+        self._update_servers_to_poll()
         self._shared = {
             contact: polled
             for contact, sets in self._followed.items()
-            if (polled := [name for name in sets if not self._votes_with(contact.server, name)])
+            if (polled := [name for name in sets if not self._shares_votes_with(contact.server, name)])
         }
         for name, participant in self.votes.participants.items():
             for contact in participant.record.settings.contacts if participant.local_instances() else ():
@@ -273,7 +273,7 @@ class Failover:
             self._connected.add(contact)
             tasks.start_soon(self._keep_connected, contact)
 
-    def _votes_with(self, server: names.ServerName, name: str) -> bool:
+    def _shares_votes_with(self, server: names.ServerName, name: str) -> bool:
         """Return whether this server learns what `server` knows about a set from their exchange of votes."""
         participant = self.votes.participants.get(name)
         if participant is None or not participant.local_instances():
@@ -290,7 +290,7 @@ class Failover:
     def _own_records(self) -> list[records.Record]:
         return [one.record for one in self.votes.participants.values() if one.local_instances()]
 
-    def _find_followed(self) -> None:
+    def _update_servers_to_poll(self) -> None:
         """Find the servers to poll for failovers. A role on this server may refer to a program with standbys, and
         this server then polls the servers that run the program's instances.
 
@@ -364,7 +364,7 @@ class Failover:
             reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
             self._check(connection.peer.server_id)
             if not contact.server_id:
-                await self._note_holders(
+                await self._record_active_instances(
                     (one.vote.record for one in reports), self._followed.get(contact, ())
                 )
                 identified = msgspec.structs.replace(contact, server_id=connection.peer.server_id)
@@ -381,7 +381,7 @@ class Failover:
         is_holder = all(holder is not None and holder.server == contact.server for holder in holders)
         return bool(contact.server_id) and is_holder and self._is_steady(sets)
 
-    async def _note_holders(self, known: Iterable[records.Record], sets: Container[str]) -> None:
+    async def _record_active_instances(self, known: Iterable[records.Record], sets: Container[str]) -> None:
         for record in known:
             active = record.announced_holder() if record.name in sets and record.started else None
             has_changed = active is not None and active != self._known.get(record.name)

@@ -60,7 +60,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     is_chosen = record.holder == instance and participant.has_majority(now) and has_data
     if is_chosen:
         return Response(fence=record.fence, is_active=is_active, is_chosen=True)
-    if refusal := _refusal(participant, instance, view):
+    if refusal := _rejection_reason(participant, instance, view):
         return Response(
             refusal, f"run `tiercast switchover {standby.display_name(record.name)}` through the coordinator"
         )
@@ -71,7 +71,9 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     return Response(warning=explanations.loss_warning(record, instance, view), fence=record.fence)
 
 
-def _refusal(participant: voting.Participant, instance: standby.Instance, view: succession.View) -> str:
+def _rejection_reason(
+    participant: voting.Participant, instance: standby.Instance, view: succession.View
+) -> str:
     for other, seen in view.seen.items():
         if other != instance and seen.told.mode == activity.ACTIVE:
             return f"{other} is active and reachable from {participant.me}"

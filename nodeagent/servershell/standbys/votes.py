@@ -143,7 +143,7 @@ class Votes:
                 *(one.server for one in record.settings.contacts),
             ]
             if record.name not in self.participants and record.settings.members and me in servers:
-                self._take_part(record, now)
+                self._add_participant(record, now)
             if (participant := self.participants.get(record.name)) is not None:
                 self._suspended.discard(record.name)
                 self._outdated.discard(record.name)
@@ -165,14 +165,14 @@ class Votes:
                 continue  # another set, or a coordinator of release 0.2.0, still controls the instance
             if revision.server != self._server:
                 self._server, self.participants, known = revision.server, {}, None
-            self._take_part(
+            self._add_participant(
                 site.provisional_record(standby_group, None if known is None else known.record),
                 active_state.now_s(),
             )
             is_new = True
         return is_new
 
-    def _take_part(self, record: records.Record, now: float) -> None:
+    def _add_participant(self, record: records.Record, now: float) -> None:
         me = names.ServerName(self._server)
         self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
 
@@ -274,11 +274,13 @@ class Votes:
             def write() -> dict[str, tuple[activity.InstanceReport, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
                 blocked = (
-                    self._unwritable if self._unwritable and not active_roles.can_write(self._layout) else ()
+                    self._unwritable
+                    if self._unwritable and not active_roles.can_write_grants(self._layout)
+                    else ()
                 )
                 return {
                     name: tuple(
-                        self._state(workers, record, one, known[name])
+                        self._read_instance_state(workers, record, one, known[name])
                         for one in record.instances
                         if one.server == participant.me
                     )
@@ -311,7 +313,7 @@ class Votes:
             if is_unformed and name not in standby_groups and last_report is None:
                 del self.participants[name]
 
-    def _state(
+    def _read_instance_state(
         self,
         workers: Sequence[active_roles.WorkerSummary],
         record: records.Record,
@@ -332,7 +334,7 @@ class Votes:
         def due(instance_report: activity.InstanceReport) -> standby.Marker | None:
             return marking.due(record, instance, described(instance_report), active_state.now_s())
 
-        storage = active_roles.storage(
+        storage = active_roles.data_settings(
             placed,
             expects_files=comparison.other_instance_has_files(record, instance, known),
             is_mode_0_5=self.is_mode_0_5,
@@ -340,7 +342,7 @@ class Votes:
         return described(active_roles.instance_state(self._layout, workers, instance.role, storage, due))
 
     @property
-    def held_sets(self) -> list[str]:
+    def sets_with_local_holder(self) -> list[str]:
         """Return the sets whose lease holder runs on this server."""
         holders = ((name, one.record.holder, one.me) for name, one in self.participants.items())
         return [name for name, holder, me in holders if holder is not None and holder.server == me]

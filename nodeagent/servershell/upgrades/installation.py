@@ -47,7 +47,7 @@ class Installation(Protocol):
         """Adopt the launcher of the running version, and remove the versions that nothing needs or runs."""
 
 
-def is_launched() -> bool:
+def is_started_by_launcher() -> bool:
     """Return whether the parent of this process is the launcher of a release."""
     return os.environ.get(launcher.VARIABLE) == str(os.getppid())
 
@@ -55,10 +55,12 @@ def is_launched() -> bool:
 def find() -> Installation | None:
     """Return the installation, or None if this process was not started by the launcher of a release."""
     folder = release.running_folder()
-    return SideBySide(folder.parents[2]) if folder is not None and is_launched() else None
+    return (
+        SideBySideInstallation(folder.parents[2]) if folder is not None and is_started_by_launcher() else None
+    )
 
 
-class SideBySide:
+class SideBySideInstallation:
     """The installation that `nodeagent.installer` has made."""
 
     def __init__(self, prefix: pathlib.Path) -> None:
@@ -95,7 +97,7 @@ class SideBySide:
         command = [python, "-I", str(files / "install.py"), "--stage", "--prefix", str(self._prefix)]
         child = await anyio.run_process(command, check=False)
         if child.returncode:
-            raise _refusal(child.stderr.decode(errors="replace"))
+            raise _error_from_output(child.stderr.decode(errors="replace"))
 
     async def check(self, version: str) -> None:
         try:
@@ -103,7 +105,7 @@ class SideBySide:
                 install.check_role_types, self._prefix / "versions" / version, [pathlib.Path(sys.executable)]
             )
         except install.InstallError as error:
-            raise _refusal(error.message) from None
+            raise _error_from_output(error.message) from None
 
     def clean_up(self, needed: Container[str]) -> None:
         with (self._prefix / "install.lock").open("wb") as lock:
@@ -115,13 +117,13 @@ class SideBySide:
                 for one in versions.glob("[0-9]*")
                 if one.name not in needed and one.name != self.installed_version()
             ]
-            commands = _commands() if unneeded else b""
+            commands = _all_command_lines() if unneeded else b""
             for folder in (one for one in unneeded if os.fsencode(one) + b"/" not in commands):
                 shutil.rmtree(versions / ".old", ignore_errors=True)
                 shutil.rmtree(folder.rename(versions / ".old"))
 
 
-def _refusal(output: str) -> errors.RefusedError:
+def _error_from_output(output: str) -> errors.RefusedError:
     lines = [line for line in output.splitlines() if not line.startswith("hint:")]
     return errors.RefusedError(lines[-1].removeprefix("error: ") if lines else "the installer was killed")
 
@@ -143,7 +145,7 @@ def _machine_python(prefix: pathlib.Path) -> tuple[str, str]:
     return "", install.this_platform()
 
 
-def _commands() -> bytes:
+def _all_command_lines() -> bytes:
     """Return the command lines of all processes."""
     lines = []
     for path in pathlib.Path("/proc").glob("[0-9]*/cmdline"):

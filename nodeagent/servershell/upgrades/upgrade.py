@@ -37,7 +37,7 @@ class Reachability(enum.IntEnum):
     COORDINATOR = 2
 
 
-class Probation(msgspec.Struct, frozen=True):
+class ProbationBaseline(msgspec.Struct, frozen=True):
     """What the old agent had achieved, and the new agent must achieve again."""
 
     needs: Reachability = Reachability.NOTHING
@@ -59,7 +59,7 @@ class State(msgspec.Struct, frozen=True, omit_defaults=True):
 
     current: str
     previous: str = ""
-    trial: Probation | None = None
+    trial: ProbationBaseline | None = None
     failure: Failure | None = None
 
 
@@ -122,7 +122,7 @@ def _is_ready(worker: node.Node) -> bool:
     return worker.ack is not None and worker.ack.level is messages.Level.READY
 
 
-def begin(
+def begin_probation(
     state: State, version: str, nodes: Mapping[names.NodeName, node.Node], reach: Reachability
 ) -> State:
     """Return the state with which the launcher tries a version."""
@@ -131,10 +131,12 @@ def begin(
             name for name, one in nodes.items() if node_refresh.has_only_builtin_roles(one) and _is_ready(one)
         )
     )
-    return State(version, state.current, Probation(reach, ready))
+    return State(version, state.current, ProbationBaseline(reach, ready))
 
 
-def needs_refresh(trial: Probation | None, nodes: Mapping[names.NodeName, node.Node]) -> bool:
+def should_restart_own_workers(
+    trial: ProbationBaseline | None, nodes: Mapping[names.NodeName, node.Node]
+) -> bool:
     """Return whether Tiercast's own worker processes should be restarted now. During probation, a worker process that
     does not work with the new version protects the remaining ones.
     """
@@ -144,7 +146,7 @@ def needs_refresh(trial: Probation | None, nodes: Mapping[names.NodeName, node.N
     )
 
 
-def describe_unready(trial: Probation, nodes: Mapping[names.NodeName, node.Node]) -> str:
+def describe_unready(trial: ProbationBaseline, nodes: Mapping[names.NodeName, node.Node]) -> str:
     """Describe a worker process that was ready before the probation and is not ready with the new version."""
     waiting = [
         nodes[name]
@@ -180,7 +182,7 @@ def evaluate_probation(
     return msgspec.structs.replace(state, trial=started), lacking
 
 
-def after_failure(state: State, wanted: str, reach: Reachability, elapsed_s: float) -> State:
+def clear_outdated_failure(state: State, wanted: str, reach: Reachability, elapsed_s: float) -> State:
     """Return the state without a failure that no longer counts. `elapsed_s` is the time since this agent started."""
     failure = state.failure
     if failure is None or (failure.version == wanted and not (failure.needs and reach >= failure.needs)):

@@ -40,7 +40,7 @@ class Dormancy:
         """Note that the process has closed its connection, after reporting `last`."""
         if self.is_leaving and not self._is_outdated and is_healthy(last):
             self.stand_in = last
-            self._renumber()
+            self._update_ack_revision()
 
     def on_exited(self) -> None:
         """Note the exit of a process that was asked to leave. Without a stand-in, the process starts again at once."""
@@ -66,9 +66,9 @@ class Dormancy:
     def set_revision(self, version: names.Version, digest: names.Digest) -> None:
         """Note the revision that the server runs. If it changes the roles, the caller must call `end`."""
         self._revision = version, digest
-        self._renumber()
+        self._update_ack_revision()
 
-    def _renumber(self) -> None:
+    def _update_ack_revision(self) -> None:
         if self.stand_in is not None and self._revision is not None:
             version, digest = self._revision
             self.stand_in = msgspec.structs.replace(self.stand_in, version=version, digest=digest)

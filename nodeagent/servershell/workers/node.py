@@ -89,7 +89,7 @@ class Node:
         return self.replacement.state is replacement.State.DUE
 
     @property
-    def stops_as_for_pause(self) -> bool:
+    def keeps_params_on_stop(self) -> bool:
         """See `Replacement.keeps_parameters`."""
         return self.speaks >= dormancy.SINCE and self.replacement.keeps_parameters(self.planned)
 
@@ -126,7 +126,7 @@ class Node:
         `stood_still_s` is how long the server agent itself was suspended. That time does not count against the
         worker process.
         """
-        self._extend_stop(now)
+        self._extend_stop_while_draining(now)
         if self.process.state is not machine.State.RUNNING or self.link is not None:
             self._unheard_since = None
         elif self._unheard_since is None:
@@ -136,10 +136,10 @@ class Node:
             if now - self._unheard_since >= limits.READY_TIMEOUT_S:
                 self._unheard_since = now  # and once more, if it does not end
                 self.silent = f"sent no heartbeat for {limits.READY_TIMEOUT_S:g} s and was killed"
-                return (machine.Frozen(), machine.Tick())
+                return (machine.Unresponsive(), machine.Tick())
         return (machine.Tick(),)
 
-    def _extend_stop(self, now: float) -> None:
+    def _extend_stop_while_draining(self, now: float) -> None:
         """Do not kill a process that waits for a draining role. The process enforces that role's timeout itself, and
         a process that hangs loses its connection and with it its acknowledgement.
         """
@@ -158,7 +158,7 @@ class Node:
         self._has_new_roles &= bool(unreadable)
 
     @property
-    def blocks_change(self) -> bool:
+    def cannot_read_new_document(self) -> bool:
         """Whether the process must be replaced, because it cannot read the document that changes its roles."""
         return bool(self.unreadable) and self._has_new_roles
 

@@ -82,7 +82,7 @@ def prepare(
     """
     with _MOVING:
         for folder in sorted(directory.parent.iterdir()):
-            if set(_working_in(folder)).intersection(roles) and not (sharing and folder == directory):
+            if set(_roles_working_in(folder)).intersection(roles) and not (sharing and folder == directory):
                 migrate_legacy_data(folder, state)
         try:
             shared_data.move_out_of_removed(state, on_server)
@@ -90,18 +90,18 @@ def prepare(
             _LOG.error(
                 "leaving shared data in the folder of a removed role", reason=redaction.reason(problem)
             )
-        for role in set(sharing).difference(_working_in(directory)):
+        for role in set(sharing).difference(_roles_working_in(directory)):
             _link_state(directory, state, role)
             (directory / FILES / role).mkdir(mode=0o700, parents=True)
 
 
-def note_names(state: pathlib.Path, nodes: Iterable[topology.Node]) -> None:
+def record_role_renames(state: pathlib.Path, nodes: Iterable[topology.Node]) -> None:
     """Let `state/<role>/` follow the renames of the programs in the planned worker processes."""
     programs = (one for node in nodes for one in node.roles if one.type in references.PROGRAMS)
     state_links.record_names(state, {one.identity: one.name for one in programs})
 
 
-def _working_in(directory: pathlib.Path) -> list[str]:
+def _roles_working_in(directory: pathlib.Path) -> list[str]:
     """Return the roles whose programs use a worker process's folder as their working directory. These roles have a
     subdirectory in `files/`. Entries whose names contain a dot are not roles.
     """
@@ -148,7 +148,7 @@ def migrate_legacy_data(directory: pathlib.Path, state: pathlib.Path) -> None:
     use.
     """
     with _MOVING:
-        roles = _working_in(directory)
+        roles = _roles_working_in(directory)
         if not roles:
             return
         data = [
@@ -162,7 +162,7 @@ def migrate_legacy_data(directory: pathlib.Path, state: pathlib.Path) -> None:
                     pass
             for path in data:
                 _move_data(path, [state / role / path.name for role in roles])
-            _share_links(directory, state, roles)
+            _copy_links_to_roles(directory, state, roles)
             for role in roles:  # last, so that an interrupted move is repeated
                 _move_files(directory, state, role)
         except (OSError, shutil.Error) as problem:
@@ -196,7 +196,7 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
     path.symlink_to(destination)
 
 
-def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
+def _copy_links_to_roles(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
     """Copy the symbolic links to program data from a worker process's folder into the state directory of each of
     `roles`. The roles can then reach data that was moved out of the folder earlier.
     """
@@ -221,12 +221,12 @@ def remove_program_links(nodes: pathlib.Path) -> None:
     """
     for path in nodes.glob("*@*/*"):
         with contextlib.suppress(OSError):
-            is_unused = path.name in _RESERVED or not _working_in(path.parent)
-            if _is_state_link(path) and is_unused and _is_handed_over(path.readlink().parent):
+            is_unused = path.name in _RESERVED or not _roles_working_in(path.parent)
+            if _is_state_link(path) and is_unused and _is_owned_by_program_user(path.readlink().parent):
                 path.unlink()
 
 
-def _is_handed_over(state_dir: pathlib.Path) -> bool:
+def _is_owned_by_program_user(state_dir: pathlib.Path) -> bool:
     """Return whether a state directory belongs to a program's own user."""
     return state_dir.is_dir() and safe_files.is_less_privileged(state_dir.stat().st_uid)
 
@@ -236,14 +236,16 @@ def _link(directory: pathlib.Path, state: pathlib.Path) -> None:
         if _is_state_link(path) and not path.exists():
             path.unlink()
     for role in directory.name.partition("@")[0].split("+"):
-        if role not in _working_in(directory) and not _is_handed_over(state / role):  # 0.1.0 has no `user`
+        if role not in _roles_working_in(directory) and not _is_owned_by_program_user(
+            state / role
+        ):  # 0.1.0 has no `user`
             _link_state(directory, state, role)
 
 
 def _link_state(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
     if not safe_files.exists(state / role / FILES / role, state / role):
         return  # not a program, or one that has never run in its state folder
-    reserved = _RESERVED if _is_handed_over(state / role) else {*OWN, FILES}
+    reserved = _RESERVED if _is_owned_by_program_user(state / role) else {*OWN, FILES}
     for path in (state / role).iterdir():
         link = directory / path.name
         if path.name not in reserved and not os.path.lexists(link):
@@ -275,7 +277,7 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
         safe_files.open_folder(state_dir / FILES, state_dir) as parent,
         safe_files.open_folder(state_dir / FILES / role, state_dir, create=True) as target,
     ):
-        former, listed = file_records.read(parent, record), _listed_files(directory, role)
+        former, listed = file_records.read(parent, record), _files_written_by_tiercast(directory, role)
         for path in sorted(source.iterdir()):
             if path.name in former and file_records.digest(target, path.name) == former[path.name]:
                 target.remove(path.name)  # Tiercast wrote it
@@ -291,7 +293,7 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
             )
 
 
-def _listed_files(directory: pathlib.Path, role: str) -> Collection[str]:
+def _files_written_by_tiercast(directory: pathlib.Path, role: str) -> Collection[str]:
     """Return the names of the files that Tiercast wrote for the role."""
     try:
         good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_LastGood)

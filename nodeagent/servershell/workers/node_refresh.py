@@ -33,7 +33,7 @@ def _runs_coordinator(item: node.Node) -> bool:
     return item.planned is not None and any(role.type == "mic" for role in item.planned.roles)
 
 
-class Refresh:
+class RollingRestart:
     """Tracks a rolling restart of a server's worker processes. Nothing is restarted until `begin` or `add` is
     called.
     """

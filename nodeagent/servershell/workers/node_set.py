@@ -41,7 +41,7 @@ class WorkerSet:
         self.began = False
         self.trust = b""
         """The signed list of trusted keys that each new worker process receives."""
-        self.refresh = node_refresh.Refresh()
+        self.refresh = node_refresh.RollingRestart()
         self.chooses = False
         """Whether the server runs a revision other than the active one, for example in a staged rollout. Worker
         processes of an older release do not support that, and are restarted.
@@ -103,8 +103,8 @@ class WorkerSet:
         | events.NodeStarted
         | events.NodeNotStarted
         | events.NodeExited
-        | events.Idle
-        | events.Due
+        | events.JobsIdle
+        | events.JobDue
         | events.ChangeAssessed
         | events.ReplaceNode,
         now: float,
@@ -116,14 +116,16 @@ class WorkerSet:
             case events.NodeAdopted(name, process):
                 item = self.nodes.setdefault(name, node.Node(name))
                 item.adopted = True
-                return self._supervise(name, item.process.handle(machine.Adopted(process), now))
+                return self._translate_supervisor_outputs(
+                    name, item.process.handle(machine.Adopted(process), now)
+                )
             case events.NodeStarted(name, process):
                 return self._handle_process_event(name, machine.Started(process), now)
             case events.NodeNotStarted(name, detail):
                 return self._handle_process_event(name, machine.SpawnFailed(detail), now)
             case events.NodeExited(name, ended):
                 return self._on_exited(name, ended, now)
-            case events.Idle() | events.Due():
+            case events.JobsIdle() | events.JobDue():
                 return self._change_dormancy(event)
             case events.ChangeAssessed() | events.ReplaceNode():
                 self._note_replacement(event)
@@ -131,7 +133,7 @@ class WorkerSet:
 
     def _note_replacement(self, event: events.ChangeAssessed | events.ReplaceNode) -> None:
         if isinstance(event, events.ReplaceNode):
-            self.nodes[event.name].replacement.require()
+            self.nodes[event.name].replacement.mark_due()
             self.nodes[event.name].ack = None
         elif (item := self.nodes.get(event.planned.name)) is not None and item.planned == event.planned:
             item.replacement.note_assessment(restarts=event.restarts)
@@ -145,7 +147,7 @@ class WorkerSet:
         return [events.SignalNode(item.name, item.process.process, machine.SIGUSR1, group=False)]
 
     @property
-    def assessing_applications(self) -> frozenset[str]:
+    def applications_on_hold(self) -> frozenset[str]:
         """The applications whose processes must not receive their configuration yet; see `replacement`."""
         return frozenset(
             item.application
@@ -182,9 +184,9 @@ class WorkerSet:
             item.process.handle(machine.SetDesired(machine.DesiredState.STOPPED), now)
         return self._handle_process_event(name, machine.Exited(ended), now)
 
-    def _change_dormancy(self, event: events.Idle | events.Due) -> list[Output]:
+    def _change_dormancy(self, event: events.JobsIdle | events.JobDue) -> list[Output]:
         item = self.nodes.get(event.name)
-        if item is not None and isinstance(event, events.Due):
+        if item is not None and isinstance(event, events.JobDue):
             item.dormancy.resume()
         elif item is not None and item.process.process is not None and self.may_become_dormant(item):
             item.dormancy.ask_to_leave()
@@ -234,14 +236,18 @@ class WorkerSet:
         outputs: list[Output] = []
         for name, item in list(self.nodes.items()):
             for event in item.check_responsive(now, elapsed_s if elapsed_s > limits.SILENT_S else 0.0):
-                outputs += self._supervise(name, item.process.handle(event, now))
+                outputs += self._translate_supervisor_outputs(name, item.process.handle(event, now))
         return outputs
 
     def _handle_process_event(self, name: names.NodeName, event: machine.Input, now: float) -> list[Output]:
         item = self.nodes.get(name)
-        return [] if item is None else self._supervise(name, item.process.handle(event, now))
+        return (
+            [] if item is None else self._translate_supervisor_outputs(name, item.process.handle(event, now))
+        )
 
-    def _supervise(self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]) -> list[Output]:
+    def _translate_supervisor_outputs(
+        self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]
+    ) -> list[Output]:
         item = self.nodes[name]
         outputs: list[Output] = []
         for output in item.handle_outputs(machine_outputs):
@@ -250,7 +256,7 @@ class WorkerSet:
                     outputs.append(
                         events.SpawnNode(name, item.given_up, self.trust, item.dormancy.stand_in is not None)
                     )
-                case machine.Signal(process, machine.SIGTERM, _) if item.stops_as_for_pause:
+                case machine.Signal(process, machine.SIGTERM, _) if item.keeps_params_on_stop:
                     outputs.append(events.SignalNode(name, process, machine.SIGUSR1, group=False))
                 case machine.Signal(process, signal, group):
                     outputs.append(events.SignalNode(name, process, signal, group))
@@ -272,9 +278,9 @@ class WorkerSet:
             if item.planned is not None and not (idle or name == restarting or item.is_being_replaced)
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
-        for name in self._in_stop_order(actions.stop, now):
+        for name in self._workers_allowed_to_stop(actions.stop, now):
             stop = machine.SetDesired(machine.DesiredState.STOPPED)
-            outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
+            outputs += self._translate_supervisor_outputs(name, self.nodes[name].process.handle(stop, now))
         proceeding = frozenset[str]()
         if actions.stop and not idle:
             actions, proceeding = self._actions_while_stopping(actions.stop, wanted)
@@ -284,11 +290,13 @@ class WorkerSet:
         for name in sorted(self.nodes):
             if self.nodes[name].renewed:
                 self.nodes[name].renewed = False
-                outputs += self._supervise(
+                outputs += self._translate_supervisor_outputs(
                     name, self.nodes[name].process.handle(machine.ParamsChanged(), now)
                 )
             item = self.nodes[name]
-            if name in wanted and (item.outdated or item.blocks_change or (self.chooses and item.is_legacy)):
+            if name in wanted and (
+                item.outdated or item.cannot_read_new_document or (self.chooses and item.is_legacy)
+            ):
                 outputs += self._replace(name, now)
         if not actions.settled:
             return ReconcileResult(tuple(outputs), settled=False, proceeding=proceeding)
@@ -297,9 +305,9 @@ class WorkerSet:
     def _start(self, missing: Iterable[names.NodeName], now: float) -> list[Output]:
         outputs: list[Output] = []
         for item in map(self.nodes.__getitem__, missing):
-            if not (item.dormancy.is_dormant or item.application in self.assessing_applications):
+            if not (item.dormancy.is_dormant or item.application in self.applications_on_hold):
                 run = machine.SetDesired(machine.DesiredState.RUNNING)
-                outputs += self._supervise(item.name, item.process.handle(run, now))
+                outputs += self._translate_supervisor_outputs(item.name, item.process.handle(run, now))
         return outputs
 
     def _actions_while_stopping(
@@ -342,7 +350,9 @@ class WorkerSet:
             return actions  # a running process would start the role as soon as it gets the configuration
         return reconcile.reconcile(wanted - blocked, {name: states[name] for name in wanted - blocked})
 
-    def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
+    def _workers_allowed_to_stop(
+        self, unwanted: tuple[names.NodeName, ...], now: float
+    ) -> list[names.NodeName]:
         """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
         depends on it through `start_after`.
         """
@@ -379,7 +389,9 @@ class WorkerSet:
         self.nodes[name].ack, self.nodes[name].unreadable = None, ()
         outputs: list[Output] = []
         for wanted in (machine.DesiredState.STOPPED, machine.DesiredState.RUNNING):
-            outputs += self._supervise(name, self.nodes[name].process.handle(machine.SetDesired(wanted), now))
+            outputs += self._translate_supervisor_outputs(
+                name, self.nodes[name].process.handle(machine.SetDesired(wanted), now)
+            )
         return outputs
 
     def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> ReconcileResult:

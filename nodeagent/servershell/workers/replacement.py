@@ -43,7 +43,7 @@ class Replacement:
     def reset(self) -> None:
         self.state, self._running = State.IDLE, None
 
-    def require(self) -> None:
+    def mark_due(self) -> None:
         self.state = State.DUE
 
     def note_change(
@@ -70,13 +70,15 @@ class Replacement:
     ) -> tuple[events.AssessChange, ...]:
         """Take the next step for an outdated process. `stock` holds the stored artifacts and secrets."""
         if self.state is State.REQUESTED:
-            self.require()
+            self.mark_due()
         if self.state is State.DUE or not has_only_programs(planned):
             return ()
         have_crashed = bool(ack.roles) and all(role.code == _RESTARTING for role in ack.roles)
-        if have_crashed or (self.state is State.DOWNLOADING and _is_stocked(planned, stock)):
-            self.require()
-        elif self.state is State.CHANGED and (_is_stocked(planned, stock) or not _has_check(planned)):
+        if have_crashed or (self.state is State.DOWNLOADING and _has_all_downloads(planned, stock)):
+            self.mark_due()
+        elif self.state is State.CHANGED and (
+            _has_all_downloads(planned, stock) or not _has_check_command(planned)
+        ):
             assert self._running is not None
             self.state = State.ASSESSING
             return (events.AssessChange(self._running, planned),)
@@ -97,7 +99,7 @@ def has_only_programs(planned: topology.Node) -> bool:
     return not any(role.type in model.CORE_TYPES or role.type in references.JOBS for role in planned.roles)
 
 
-def replaces_restart(planned: topology.Node) -> bool:
+def can_substitute_for_restart(planned: topology.Node) -> bool:
     """Return whether a new worker process would have the same effect as the requested restart of a role. It would not
     run a finished program (`ready.done`) again.
     """
@@ -107,11 +109,11 @@ def replaces_restart(planned: topology.Node) -> bool:
     return not others and has_only_programs(planned) and not is_one_shot
 
 
-def _has_check(planned: topology.Node) -> bool:
+def _has_check_command(planned: topology.Node) -> bool:
     return any(role.params.get("check") for role in planned.roles)
 
 
-def _is_stocked(planned: topology.Node, stock: Container[str]) -> bool:
+def _has_all_downloads(planned: topology.Node, stock: Container[str]) -> bool:
     items = needs.ArtifactsAndSecrets(
         {role.name: artifact_references.from_params(role.type, role.params) for role in planned.roles},
         frozenset(secret for role in planned.roles for secret in secret_references.of_params(role.params)),

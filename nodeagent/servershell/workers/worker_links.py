@@ -71,7 +71,7 @@ class WorkerLinks:
         return self._published.get(application, self._nothing)
 
     @property
-    def have_responded(self) -> bool:
+    def have_all_workers_acked(self) -> bool:
         """Whether every connected worker process has reported on the revision that was last published to it."""
         return all(
             one.ack is not None and one.ack.version == self._content_of(one.application).version

@@ -275,9 +275,9 @@ def frozen_site_restarts():
 def fallback_loses_its_secret():
     """A fallback tries the new secret first, which would hide the loss of the old one."""
     replace(fallback, "with_secrets", lambda earlier, _wanted: earlier)
-    decide_needs = secret_needs.Needs.decide
+    decide_needs = secret_needs.SecretFetchPlanner.decide
     replace(
-        secret_needs.Needs,
+        secret_needs.SecretFetchPlanner,
         "decide",
         lambda self, wanted, stored, _fallback, now: decide_needs(self, wanted, stored, (), now),
     )
@@ -286,7 +286,7 @@ def fallback_loses_its_secret():
 @bug("chain secrets=1; branch name=b1; rotate site=b1")
 def old_secrets_stay():
     alter(
-        secret_needs.Needs,
+        secret_needs.SecretFetchPlanner,
         "decide",
         lambda actions, *_given: msgspec.structs.replace(actions, delete=frozenset()),
     )

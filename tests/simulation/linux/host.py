@@ -70,7 +70,7 @@ def _install_processes():
     process_tree.set_subreaper = lambda **_named: False
     process_tree.exited_children = frozenset
     control_group.root = lambda: None
-    child_setup.reset_ignored_signals, child_setup.can_set_bounds = (lambda: None), (lambda _bounds: True)
+    child_setup.reset_ignored_signals, child_setup.can_set_limits = (lambda: None), (lambda _bounds: True)
     syscalls.inotify_init = _deny_inotify
     lock.holder_pid = _lock_holder
 

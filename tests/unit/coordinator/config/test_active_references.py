@@ -98,7 +98,7 @@ def test_a_server_stores_the_notice_and_uses_the_document_if_that_is_damaged(
     tmp_path: pathlib.Path,
 ) -> None:
     assert active_state.read_followed(tmp_path) == {}
-    active_state.write_followed(tmp_path, SECOND)
+    active_state.write_active_instances(tmp_path, SECOND)
     assert active_state.read_followed(tmp_path) == SECOND
     (tmp_path / active_state.FOLLOWED).write_bytes(b"{")
     assert active_state.read_followed(tmp_path) == {}

@@ -14,7 +14,7 @@ from nodeagent.roles import process_params
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
-from nodeagent.supervision.active_state import Grant, Mode, State
+from nodeagent.supervision.active_state import Mode, ModeGrant, State
 
 REDIS, NODE, ID = names.RoleName("redis1"), names.NodeName("redis1@10.2.0.11"), names.ServerId("id")
 WORKER = active_roles.WorkerSummary(NODE, (REDIS,), stopped=False)
@@ -30,7 +30,7 @@ def nodes(tmp_path: pathlib.Path) -> pathlib.Path:
 
 
 def wanted(
-    grant: Grant | None,
+    grant: ModeGrant | None,
     params: process_params.ProcessParams,
     present: mode_tracker.InstanceMode,
     now_s: float,
@@ -59,7 +59,7 @@ def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nod
     assert carry_out_decision(nodes, WORKER, mode="standby").mode == protocol.UNKNOWN, (
         "it runs, and has said nothing"
     )
-    assert active_state.read_grant(nodes / NODE, REDIS) == Grant(
+    assert active_state.read_grant(nodes / NODE, REDIS) == ModeGrant(
         Mode.STANDBY, "10.2.0.12", 0.0, procfs.boot_id()
     )
     own = active_state.own_process()
@@ -119,9 +119,9 @@ def test_without_a_decision_one_with_rivals_does_not_start(
 
 
 def test_a_damaged_decision_stops_the_program(nodes: pathlib.Path) -> None:
-    active_state.write_grant(nodes, REDIS, Grant(Mode.ACTIVE))
+    active_state.write_grant(nodes, REDIS, ModeGrant(Mode.ACTIVE))
     (nodes / active_state.FOLDER / f"{REDIS}.grant").write_bytes(b"{")
-    assert active_state.read_grant(nodes, REDIS) == Grant(Mode.STOPPED)
+    assert active_state.read_grant(nodes, REDIS) == ModeGrant(Mode.STOPPED)
 
 
 def test_decisions_count_once_in_order_for_one_run_of_one_server() -> None:

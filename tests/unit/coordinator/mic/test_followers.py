@@ -60,7 +60,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
 
 def test_a_server_keeps_the_instance_with_the_higher_fencing_number(tmp_path: pathlib.Path) -> None:
     for server, fence in (("n2", 5), ("n1", 4)):
-        active_state.note_followed(
+        active_state.merge_active_instances(
             tmp_path, {"g": active_state.ActiveEntry(server, "r", fence)}, complete=True
         )
     assert active_state.read_followed(tmp_path) == {"g": standby.Instance("n2", "r")}

@@ -69,8 +69,10 @@ def test_a_metered_or_large_site_is_polled_less_often():
 
 def test_a_server_measures_its_machine_and_its_running_programs(tmp_path):
     own = active_state.own_process()
-    orphans.record(tmp_path, "ended", msgspec.structs.replace(own, start_ticks=own.start_ticks - 1))
-    orphans.record(tmp_path, "shop", own)
+    orphans.record_main_process(
+        tmp_path, "ended", msgspec.structs.replace(own, start_ticks=own.start_ticks - 1)
+    )
+    orphans.record_main_process(tmp_path, "shop", own)
     facts = machine_probe.measure(tmp_path, {"shop": tmp_path, "ended": tmp_path}, clock.SystemClock())
     assert operations.MACHINE.decode_response(operations.MACHINE.encode_response(facts)) == facts
     disk = os.statvfs(tmp_path)

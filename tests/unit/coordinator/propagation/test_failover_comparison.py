@@ -128,7 +128,9 @@ def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
 )
 def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(params, takes_over):
     role = source_documents.roles()["b001-pg"]
-    storage = active_roles.storage(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
+    storage = active_roles.data_settings(
+        replace(role, params={"standby": ["wait"], **params}), expects_files=False
+    )
     reported = replace(UNCHECKED, declares_data=storage.declares_data)
     assert comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced == takes_over
     one = participant("n1", "n2", reported)
@@ -138,6 +140,6 @@ def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(p
 
 def test_in_mode_0_5_the_size_of_files_holds_every_unchecked_standby_back():
     role = replace(source_documents.roles()["b001-pg"], params={"standby": ["wait"]})
-    storage = active_roles.storage(role, expects_files=False, is_mode_0_5=True)
+    storage = active_roles.data_settings(role, expects_files=False, is_mode_0_5=True)
     reported = replace(UNCHECKED, declares_data=storage.declares_data)
     assert not comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced

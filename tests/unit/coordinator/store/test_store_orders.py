@@ -49,10 +49,10 @@ def test_copy_that_could_not_be_rediscovered_is_stopped(
     with monkeypatch.context() as patch:
         patch.setattr(pathlib.Path, "write_bytes", full)
         with pytest.raises(OSError, match="No space"):
-            copies._copy(order)
+            copies._ensure_copy_running(order)
     assert launcher.running == []
-    copies._copy(order)
-    copies._copy(order)
+    copies._ensure_copy_running(order)
+    copies._ensure_copy_running(order)
     assert launcher.running == [COPY], "the second order finds it"
 
 
@@ -65,7 +65,9 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     monkeypatch.setattr(store_orders, "AGAIN_S", 0.001)
     has_mic = [False]
     monkeypatch.setattr(copies, "_has_mic", lambda: has_mic[0])
-    copies._copy(orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),)))
+    copies._ensure_copy_running(
+        orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),))
+    )
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(copies.supervise)
         launcher.running.clear()

@@ -27,7 +27,7 @@ class Worker:
     def feed(self, *inputs):
         outputs = [output for event in inputs for output in self.machine.handle(event, self.now)]
         self.ack = next(
-            (one.ack.roles[0] for one in reversed(outputs) if isinstance(one, events.Acked)), self.ack
+            (one.ack.roles[0] for one in reversed(outputs) if isinstance(one, events.AckReady)), self.ack
         )
         return [one for one in outputs if isinstance(one, events.Start | events.Apply | events.Stop)]
 
@@ -45,7 +45,7 @@ def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
     assert worker.feed(events.Tick(), events.Retry()) == []
     assert (worker.ack.outcome, worker.ack.code) == (messages.Outcome.OK, messages.ARTIFACT_PENDING)
     assert worker.ack.artifacts == (OLD.params["artifacts"]["app"],)
-    assert worker.feed(events.AwaitingChanged({})) == [events.Apply(SHOP, OLD, NEW)]
+    assert worker.feed(events.MissingDownloadsChanged({})) == [events.Apply(SHOP, OLD, NEW)]
 
 
 def test_a_role_reports_the_artifacts_of_an_earlier_run_until_that_run_has_ended():
@@ -71,7 +71,7 @@ def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
 def test_a_new_role_starts_only_with_its_artifacts():
     worker = Worker()
     assert worker.feed(configured(1, NEW, awaits=True)) == []
-    assert worker.feed(events.AwaitingChanged({})) == [events.Start(SHOP, NEW)]
+    assert worker.feed(events.MissingDownloadsChanged({})) == [events.Start(SHOP, NEW)]
 
 
 def test_a_rollback_during_the_download_restarts_nothing():

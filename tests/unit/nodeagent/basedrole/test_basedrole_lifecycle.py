@@ -47,7 +47,7 @@ class Node:
         for event in inputs:
             for act in self.machine.handle(event, self.now):
                 match act:
-                    case events.Acked(ack=ack):
+                    case events.AckReady(ack=ack):
                         self.ack = ack
                     case events.NotifyConfigured():
                         pass
@@ -82,7 +82,7 @@ def test_a_role_is_accepted_then_applied_then_ready() -> None:
 def test_accepted_is_reported_before_any_role_starts() -> None:
     node = Node().running(a=1)
     outputs = node.machine.handle(configured(2, wanted(a=2)), 0.0)
-    assert isinstance(outputs[0], events.Acked)
+    assert isinstance(outputs[0], events.AckReady)
     assert outputs[0].ack.level is messages.Level.ACCEPTED
 
 
@@ -411,7 +411,7 @@ def test_a_role_has_as_long_to_get_ready_as_its_type_says() -> None:
 def test_a_restart_on_request_starts_the_same_parameters_again_and_lowers_the_ack_first() -> None:
     node = Node().running(a=1)
     first = node.machine.handle(events.Restart(ONE), node.now)
-    assert isinstance(first[0], events.Acked)
+    assert isinstance(first[0], events.AckReady)
     assert first[0].ack.level is messages.Level.ACCEPTED
     assert first[1:] == (events.Stop(ONE, "request"),)
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=1))]

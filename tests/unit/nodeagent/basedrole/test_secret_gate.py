@@ -28,7 +28,7 @@ def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_
     assert slot.ack().secrets == (pins[0],)
     cache.write(pins[1], payloads[1])
     assert start_gate.blocked_roles(None, cache, [new]) == {}
-    assert slot.set_awaiting("", 1.0) == (events.Apply(name, old, new),)
+    assert slot.set_missing_downloads("", 1.0) == (events.Apply(name, old, new),)
     (tmp_path / "secrets" / pins[1]).write_bytes(b"damaged")
     assert start_gate.blocked_roles(None, cache, [new]) == {name: role.SECRET_MISSING}
 

@@ -147,7 +147,7 @@ def test_a_role_type_that_is_already_broken_prevents_no_upgrade(tmp_path):
 @pytest.mark.anyio
 async def test_the_agent_checks_a_role_type_that_was_added_after_a_version_was_staged(tmp_path, monkeypatch):
     prefix = on_probation(tmp_path, "pass")
-    versions = installation.SideBySide(prefix)
+    versions = installation.SideBySideInstallation(prefix)
     monkeypatch.setattr("sys.executable", str(prefix / "versions" / "1.0" / "bin" / "python"))
     await versions.check("2.0")
     add_role_type(prefix, "1.0")

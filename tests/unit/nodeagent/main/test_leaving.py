@@ -110,7 +110,7 @@ def make(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[i
 
     def made(until: int | None) -> Machine:
         machine = Machine(tmp_path / str(next(numbers)), until)
-        remove, write = leave_system.remove, disk.DirectoryDisk.write
+        remove, write = leave_system.remove_path, disk.DirectoryDisk.write
 
         def removes(place: pathlib.Path) -> None:
             machine.point()
@@ -124,9 +124,9 @@ def make(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[i
 
         kept, written = getattr(remove, "plain", remove), getattr(write, "plain", write)
         removes.plain, writes.plain = kept, written  # type: ignore[attr-defined]
-        monkeypatch.setattr(leave_system, "remove", removes)
+        monkeypatch.setattr(leave_system, "remove_path", removes)
         monkeypatch.setattr(disk.DirectoryDisk, "write", writes)
-        monkeypatch.setattr(control_client, "ask", machine.ask)
+        monkeypatch.setattr(control_client, "request_with_code", machine.ask)
         return machine
 
     return made
@@ -183,7 +183,7 @@ def test_one_whose_parents_are_merely_away_keeps_its_identity(
             else machine.ask(layout, cluster, verb, data)
         )
 
-    monkeypatch.setattr(control_client, "ask", away)
+    monkeypatch.setattr(control_client, "request_with_code", away)
     with pytest.raises(errors.NoCoordinatorError, match="cannot notify the coordinator"):
         machine.leave()
     assert (machine.layout.identity / "server.pem").exists()
@@ -198,7 +198,7 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         raise OSError(30, "Read-only file system")
 
     with monkeypatch.context() as patched:
-        patched.setattr(leave_system, "remove", stuck)
+        patched.setattr(leave_system, "remove_path", stuck)
         with pytest.raises(OSError, match="Read-only"):
             machine.leave()
     with pytest.raises(errors.InUseError, match="has left") as raised:

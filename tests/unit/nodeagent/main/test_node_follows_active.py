@@ -90,7 +90,7 @@ async def test_a_node_without_such_a_role_reads_nothing(
     reads: list[pathlib.Path] = []
     monkeypatch.setattr(active_state, "read_followed", lambda root, _known: reads.append(root) or {})
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(one.node._follow_active)
+        tasks.start_soon(one.node._watch_active_instances)
         one.accept(alone())
         with anyio.fail_after(PATIENCE_S):
             await anyio.wait_all_tasks_blocked()
@@ -104,20 +104,20 @@ async def test_a_role_that_refers_gets_the_active_instance_at_once_and_each_late
 ) -> None:
     one = Stand(made, tmp_path)
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(one.node._follow_active)
+        tasks.start_soon(one.node._watch_active_instances)
         one.accept(alone())
-        active_state.write_followed(tmp_path, SECOND)
+        active_state.write_active_instances(tmp_path, SECOND)
         one.accept(document())
         assert list(one.used())[1:] == [SECOND_USES], (
             "it is never started with the address of another instance"
         )
-        active_state.write_followed(tmp_path, {})
+        active_state.write_active_instances(tmp_path, {})
         await one.until_last(FIRST_USES)
         one.accept(alone())
         with anyio.fail_after(PATIENCE_S):
             await anyio.wait_all_tasks_blocked()
         one.accept(document())
-        active_state.write_followed(tmp_path, SECOND)
+        active_state.write_active_instances(tmp_path, SECOND)
         await one.until_last(SECOND_USES)
         tasks.cancel_scope.cancel()
 
@@ -127,15 +127,15 @@ async def test_a_revision_runs_with_the_instance_that_became_active_since_the_la
 ) -> None:
     one = Stand(made, tmp_path)
     one.accept(document())
-    active_state.write_followed(tmp_path, SECOND)
+    active_state.write_active_instances(tmp_path, SECOND)
     one.accept(document())
     assert list(one.used()) == [FIRST_USES, SECOND_USES]
 
 
 async def test_a_removed_file_changes_nothing(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:
     one = Stand(made, tmp_path)
-    active_state.write_followed(tmp_path, SECOND)
+    active_state.write_active_instances(tmp_path, SECOND)
     one.accept(document())
     (tmp_path / active_state.FOLLOWED).unlink()
-    assert not one.node._poll_active()
+    assert not one.node._poll_active_instances()
     assert list(one.used()) == [SECOND_USES]

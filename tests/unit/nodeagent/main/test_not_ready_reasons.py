@@ -15,7 +15,7 @@ def test_run_job_says_what_the_job_is_waiting_for(tmp_path, monkeypatch):
     state = server_status.RoleStatus(
         "backup", "job", "progressing", "accepted", "r4", "secret_missing", WAITING
     )
-    monkeypatch.setattr(role_commands._Server, "find", lambda _server, _name: ("node", state))
+    monkeypatch.setattr(role_commands._AgentClient, "find", lambda _server, _name: ("node", state))
     with pytest.raises(errors.RefusedError, match=WAITING):
         role_commands.run_job.callback(str(tmp_path), "backup")
 
@@ -25,8 +25,8 @@ def test_an_import_gives_the_reason_only_for_the_revision_of_the_bundle():
     ack = messages.AckState(
         bundle.version, "", messages.Level.ACCEPTED, messages.Outcome.OK, names.Epoch(1, 1), detail=WAITING
     )
-    assert WAITING in import_bundle._description(bundle, ack)
+    assert WAITING in import_bundle._describe_server_progress(bundle, ack)
     older = msgspec.structs.replace(ack, version=names.Version(1, 3))
     ready = msgspec.structs.replace(ack, level=messages.Level.READY)
     for other in (older, ready, None):
-        assert WAITING not in import_bundle._description(bundle, other)
+        assert WAITING not in import_bundle._describe_server_progress(bundle, other)

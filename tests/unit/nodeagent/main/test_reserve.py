@@ -14,7 +14,7 @@ def test_each_start_on_a_full_disk_uses_a_part_of_the_reserve(tmp_path, monkeypa
     def no_space(*_arguments):
         raise OSError(errno.ENOSPC, "no space left on device")
 
-    reserve.fill(tmp_path)
+    reserve.refill_if_space(tmp_path)
     whole = reserved_bytes(tmp_path)
     assert not reserve.release(tmp_path)
     with monkeypatch.context() as full:
@@ -22,7 +22,7 @@ def test_each_start_on_a_full_disk_uses_a_part_of_the_reserve(tmp_path, monkeypa
         full.setattr(reserve, "PLENTY_BYTES", 2**70)
         for starts in (1, 2):
             assert reserve.release(tmp_path)
-            reserve.fill(tmp_path)
+            reserve.refill_if_space(tmp_path)
             assert reserved_bytes(tmp_path) == whole - starts * reserve.NEEDED_FILES * reserve.FILE_BYTES
-    reserve.fill(tmp_path)
+    reserve.refill_if_space(tmp_path)
     assert reserved_bytes(tmp_path) == whole

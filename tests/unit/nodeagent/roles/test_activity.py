@@ -18,7 +18,7 @@ from coordinator.host import procfs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured, data_watch, mode_tracker
 from nodeagent.supervision import active_state, data_files, instance_data, memory_directory
-from nodeagent.supervision.active_state import Grant, Mode
+from nodeagent.supervision.active_state import Mode, ModeGrant
 
 pytestmark = pytest.mark.anyio
 PARAMS = process_params.ProcessParams(
@@ -29,8 +29,8 @@ PARAMS = process_params.ProcessParams(
     position=("position",),
     lease="30s",
 )
-ACTIVE = Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7)
-STANDBY = Grant(Mode.STANDBY, "10.2.0.12")
+ACTIVE = ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7)
+STANDBY = ModeGrant(Mode.STANDBY, "10.2.0.12")
 
 
 class World:
@@ -99,7 +99,7 @@ class World:
             self.acts.append("promote")
         return answer
 
-    def decide(self, grant: Grant) -> None:
+    def decide(self, grant: ModeGrant) -> None:
         active_state.write_grant(self.node, "redis1", grant)
 
     async def until(self, mode: Mode) -> active_state.State:
@@ -189,7 +189,7 @@ async def test_an_active_program_has_no_more_time_to_end_than_its_lease_has_left
 ) -> None:
     """As after a pause of the machine, during which the lease keeps running."""
     began = active_state.now_s()
-    world.decide(Grant(Mode.ACTIVE, "", began + 30.0, procfs.boot_id()))
+    world.decide(ModeGrant(Mode.ACTIVE, "", began + 30.0, procfs.boot_id()))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
         await world.until(Mode.ACTIVE)
@@ -217,7 +217,7 @@ async def test_a_handover_reports_how_the_program_stopped_and_its_position(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
         await world.until(Mode.ACTIVE)
-        world.decide(Grant(Mode.STOPPED, fence=7, handover=True))
+        world.decide(ModeGrant(Mode.STOPPED, fence=7, handover=True))
         with anyio.fail_after(20):
             while (state := await world.until(Mode.STOPPED)).position == -1 and not state.detail:  # noqa: ASYNC110 a file sends no event
                 await anyio.sleep(0.001)
@@ -230,7 +230,7 @@ async def test_a_handover_reports_how_the_program_stopped_and_its_position(
 async def test_a_crashed_program_waits_for_a_synced_standby_even_after_its_host_has_restarted(
     world: World, has_spare: bool
 ) -> None:
-    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=has_spare))
+    world.decide(ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=has_spare))
     assert world.activity.enter_initial_mode()
     assert world.activity.on_exited(-9, requested=False) == has_spare
     assert world.create().enter_initial_mode() != has_spare
@@ -253,7 +253,7 @@ async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
     world.decide(ACTIVE)
     tries: list[str] = []
 
-    def unreadable(_node: pathlib.Path, role: str) -> Grant:
+    def unreadable(_node: pathlib.Path, role: str) -> ModeGrant:
         tries.append(role)
         raise OSError(errno.EMFILE, "too many open files")
 
@@ -296,7 +296,7 @@ def last_state(world: World) -> active_state.State:
 
 async def test_a_killed_stop_is_no_crash_and_is_remembered_with_its_position(world: World) -> None:
     world.outcomes["position"] = [captured.Outcome(0, "42")]
-    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
+    world.decide(ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
     assert world.activity.enter_initial_mode()
     assert not world.activity.on_exited(-9, requested=True)
     await world.activity.on_stopped()
@@ -310,7 +310,7 @@ async def test_a_killed_stop_is_no_crash_and_is_remembered_with_its_position(wor
 
 
 async def test_a_program_that_is_killed_for_its_probe_has_crashed(world: World) -> None:
-    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
+    world.decide(ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
     assert world.activity.enter_initial_mode()
     assert world.activity.on_exited(-9, requested=True, is_hung=True)
     await world.activity.on_stopped()
@@ -331,7 +331,7 @@ async def test_the_standbys_of_a_hanging_program_are_exempt_while_it_is_stopped(
 
 
 async def test_the_role_host_does_not_start_an_instance_without_its_marker(world: World) -> None:
-    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 2)))
+    world.decide(ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 2)))
     data = instance_data.InstanceData(world.node, "")
     data.mark(standby.Marker("a", 1))
     assert not world.activity.enter_initial_mode()
@@ -340,11 +340,11 @@ async def test_the_role_host_does_not_start_an_instance_without_its_marker(world
     assert world.activity.enter_initial_mode()
     (world.node / instance_data.MARKER).unlink()
     with pytest.raises(OSError, match="missing"):
-        world.activity.check_data()
+        world.activity.check_data_before_start()
 
 
 def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
-    replication, seen = mode_tracker.Replication(0.0), []
+    replication, seen = mode_tracker.SyncCheckTracker(0.0), []
     for now_s, succeeded in enumerate((True, True, False, True, True, True, False, True), 1):
         replication.record_check(now_s, succeeded=succeeded)
         seen.append(replication.synced_s)
@@ -358,7 +358,7 @@ def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
 async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_being_rotated(
     world: World, monkeypatch: pytest.MonkeyPatch, excuse: str, health: role.Health, was_synced: bool
 ) -> None:
-    world.decide(Grant(Mode.STANDBY, "10.2.0.12", excuse=excuse))
+    world.decide(ModeGrant(Mode.STANDBY, "10.2.0.12", excuse=excuse))
     assert world.activity.enter_initial_mode()
     began_s = active_state.now_s()
     world.activity._replication.synced_s = began_s if was_synced else 0.0
@@ -366,7 +366,9 @@ async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_b
     assert world.activity.report(role.Report(role.Health.HEALTHY)).health is health
 
 
-MARKED = Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 1), cleared=False)
+MARKED = ModeGrant(
+    Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 1), cleared=False
+)
 
 
 def run_with_data(world: World) -> pathlib.Path:
@@ -388,7 +390,7 @@ def apart(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
 
 async def starts_again(world: World) -> bool:
     instance = world.create()
-    await instance.inspect_data()
+    await instance.detect_data_regression()
     return instance.enter_initial_mode()
 
 
@@ -403,7 +405,7 @@ async def test_older_files_keep_the_program_waiting_until_the_agent_has_compared
 @pytest.mark.parametrize(
     "grant", [replace(MARKED, cleared=None), replace(MARKED, marker=None)], ids=["older agent", "forced"]
 )
-async def test_older_files_start_if_nobody_will_compare_them(apart: World, grant: Grant) -> None:
+async def test_older_files_start_if_nobody_will_compare_them(apart: World, grant: ModeGrant) -> None:
     apart.outcomes["position"] = [captured.Outcome(0, "42")]
     os.utime(run_with_data(apart), (1, 1))
     apart.decide(grant)
@@ -433,7 +435,7 @@ async def test_a_program_that_empties_its_folder_when_it_stops_starts_again_at_o
     file = run_with_data(apart)
     if not is_drained_by_the_stop:
         file.unlink()
-    apart.activity.stop_following()
+    apart.activity.stop_following_grants()
     file.unlink(missing_ok=True)
     apart.activity.on_exited(0, requested=True)
     await apart.activity.on_stopped()
@@ -452,7 +454,7 @@ def test_a_power_cut_may_undo_the_latest_write_but_copies_no_file(
     file.write_text("sales")
     noted_s = int(file.stat().st_mtime) + (-3600 if is_copied else 3600)  # before or after the file's ctime
     os.utime(file, (noted_s, noted_s))
-    watch = data_watch.DataWatch(apart.node, "redis1")
+    watch = data_watch.DataRegressionDetector(apart.node, "redis1")
     watch.reset_baseline(data)
     os.utime(file, (noted_s - 9, noted_s - 9))
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
@@ -474,7 +476,7 @@ def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_n
     file, data = apart.node / "dump", instance_data.InstanceData(apart.node, "")
     file.write_text("sales")
     os.utime(file, ns=(0, 1001_123456789))
-    watch = data_watch.DataWatch(apart.node, "redis1")
+    watch = data_watch.DataRegressionDetector(apart.node, "redis1")
     watch.reset_baseline(data)
     os.utime(file, ns=(0, copied_ns))
     assert watch.regression_s(data, is_data_only=True) == expected_s
@@ -485,7 +487,7 @@ async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None
     apart.decide(STANDBY)
     instance = apart.create()
     assert instance.enter_initial_mode()
-    instance.check_data()
+    instance.check_data_before_start()
     assert instance_data.InstanceData(apart.node, "").marker() == standby.Marker()
 
 
@@ -496,7 +498,7 @@ async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: W
         (world.node / active_state.FENCE).mkdir()
     else:
         assert world.activity.enter_initial_mode()
-        world.activity.check_data()
+        world.activity.check_data_before_start()
         world.activity.on_start_failed()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)

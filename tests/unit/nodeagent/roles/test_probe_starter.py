@@ -19,7 +19,7 @@ PATIENCE_S = 60.0
 
 class Role:
     def __init__(self, folder):
-        self.launcher, self.probes = launcher.LinuxLauncher(bound=True), probe_starter.Probes()
+        self.launcher, self.probes = launcher.LinuxLauncher(bound=True), probe_starter.ProbeRunner()
         environment = {"PATH": "/usr/bin:/bin", "odd.name": "a=b\n\udcff", "EMPTY": ""}
         self.command = effects.Command((), environment, str(folder), str(folder / "log"))
 

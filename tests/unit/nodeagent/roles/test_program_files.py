@@ -117,11 +117,11 @@ def test_a_file_has_the_requested_mode_and_a_change_of_it_is_seen(tmp_path: path
     ],
 )
 def test_only_known_words_that_stand_alone_in_braces_are_replaced(text: str, expected: str) -> None:
-    assert placeholders.fill(text, PLACE) == expected
+    assert placeholders.substitute(text, PLACE) == expected
 
 
 def test_what_was_put_in_is_not_looked_at_again() -> None:
-    assert placeholders.fill("{site}", {**PLACE, "site": "{role}"}) == "{role}"
+    assert placeholders.substitute("{site}", {**PLACE, "site": "{role}"}) == "{role}"
 
 
 def test_what_was_staged_for_another_change_is_never_put_into_place(tmp_path: pathlib.Path) -> None:

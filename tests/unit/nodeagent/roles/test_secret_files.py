@@ -88,16 +88,16 @@ def test_a_secret_is_encoded_for_a_url_and_for_json_and_is_still_masked(tmp_path
 
 def test_without_memory_backed_storage_the_files_are_in_the_run_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(memory_directory, "IN_MEMORY", frozenset())
-    assert memory_directory.find(tmp_path) == tmp_path / "run" / "secrets"
+    assert memory_directory.ensure_secrets_directory(tmp_path) == tmp_path / "run" / "secrets"
 
 
 def test_a_link_that_someone_has_put_in_place_of_the_directory_is_not_used(tmp_path, monkeypatch):
     monkeypatch.setattr(memory_directory, "BASES", (str(tmp_path),))
     monkeypatch.setattr(memory_directory, "_file_system", lambda _directory: "tmpfs")
-    preferred = memory_directory.find(tmp_path)
+    preferred = memory_directory.ensure_secrets_directory(tmp_path)
     preferred.rmdir()
     preferred.symlink_to(tmp_path)
-    assert memory_directory.find(tmp_path) == tmp_path / "run" / "secrets"
+    assert memory_directory.ensure_secrets_directory(tmp_path) == tmp_path / "run" / "secrets"
 
 
 @given(strategies.lists(strategies.integers(0, 700), max_size=6), strategies.sampled_from([4, 20, 300, 512]))

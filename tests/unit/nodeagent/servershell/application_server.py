@@ -72,7 +72,7 @@ class Server:
         self.shell, self.workers = core.Shell(me, self._stored, bodies, 1, ()), {}
         if self.kept is not None:
             self.shell.revisions.restore(self.kept, self.bodies.get)
-        self.feed(events.Begin())
+        self.feed(events.AdoptionFinished())
 
     def _signed(self, revision, body, pending=(), prepared=None, early=()):
         digest, seq = model.digest(body), next(self._numbers)
@@ -138,7 +138,7 @@ class Server:
                     self.bodies.update([output.body] if output.body else [])
                     self.feed(hop.StoreResult(output.ticket))
                     self._stored = self.shell.content
-                case events.SaveRunning(kept):
+                case events.SaveRunningRevision(kept):
                     self.kept = msgspec.msgpack.decode(msgspec.msgpack.encode(kept), type=type(kept))
                 case events.ReadClock():
                     self.feed(events.WallClock(self.wall))

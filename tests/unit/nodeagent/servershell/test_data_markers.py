@@ -39,7 +39,7 @@ class Instance:
     def marker(self, record: records.Record, mode: Mode, now: float = 0.0, **more) -> standby.Marker:
         state = active_state.State(mode, active_state.own_process(), synced_s=active_state.now_s(), **more)
         active_state.write_state(self.layout.nodes / "node", "r1", state)
-        storage = active_roles.Storage(
+        storage = active_roles.DataSettings(
             str(self.directory),
             str(self.directory) if self.is_named else "",
             expects_files=self.expects_files,
@@ -200,7 +200,7 @@ def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_
     active_state.write_state(layout.nodes / "node", "r1", stopped)
     running = [active_roles.WorkerSummary("node", ("r1",), stopped=False)]
     assert (
-        active_roles.instance_state(layout, running, "r1", active_roles.Storage(is_plain=is_plain)).mode
+        active_roles.instance_state(layout, running, "r1", active_roles.DataSettings(is_plain=is_plain)).mode
         == mode
     )
 

@@ -50,7 +50,7 @@ class Server:
         self.workers.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
 
     def ask_to_leave(self):
-        return self.workers.handle_event(events.Idle(NAME), 0.0)
+        return self.workers.handle_event(events.JobsIdle(NAME), 0.0)
 
     def exit(self):
         self.workers.nodes[NAME].on_disconnected()
@@ -72,7 +72,7 @@ def dormant():
 def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dormant):
     dormant.apply()
     assert (dormant.start(), dormant.is_ready, dormant.workers.nodes[NAME].restarts) == (None, True, 0)
-    dormant.workers.handle_event(events.Due(NAME), 0.0)
+    dormant.workers.handle_event(events.JobDue(NAME), 0.0)
     assert dormant.start() is True
     dormant.report(messages.Level.ACCEPTED)
     assert dormant.is_ready
@@ -80,7 +80,7 @@ def test_a_dormant_job_stays_ready_through_an_unrelated_revision_and_a_run(dorma
 
 @pytest.mark.parametrize("failure", ["refusal", "crash"])
 def test_a_job_that_cannot_start_again_is_no_longer_ready(dormant, failure):
-    dormant.workers.handle_event(events.Due(NAME), 0.0)
+    dormant.workers.handle_event(events.JobDue(NAME), 0.0)
     dormant.start()
     if failure == "crash":
         dormant.exit()

@@ -125,18 +125,18 @@ def test_a_person_removes_the_data_of_one_role_that_has_gone(
     (layout.state / "mic1").mkdir()
     status = json.dumps({"nodes": [{"node": "web+db@10.0.0.1", "roles": [{"role": "web"}]}]}).encode()
     assert clean.running_roles(status) == {"web", "db"}
-    assert "redis " in clean.table(layout, clean.running_roles(status))
+    assert "redis " in clean.format_leftover_table(layout, clean.running_roles(status))
     with pytest.raises(errors.InUseError):
-        clean.clean(layout, "redis", frozenset({"redis"}), sure=True)
+        clean.delete_removed_role_data(layout, "redis", frozenset({"redis"}), sure=True)
     for other in ("mic1", "nobody", "../ledger"):
         with pytest.raises(errors.NotFoundError):
-            clean.clean(layout, other, frozenset(), sure=True)
+            clean.delete_removed_role_data(layout, other, frozenset(), sure=True)
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     with pytest.raises(click.Abort):
-        clean.clean(layout, "redis", frozenset(), sure=False)
-    assert "removed" in clean.clean(layout, "redis", frozenset(), sure=True)
+        clean.delete_removed_role_data(layout, "redis", frozenset(), sure=False)
+    assert "removed" in clean.delete_removed_role_data(layout, "redis", frozenset(), sure=True)
     assert not (layout.state / "redis").exists()
-    assert clean.table(layout, frozenset()) == "no removed role has left data on this server"
+    assert clean.format_leftover_table(layout, frozenset()) == "no removed role has left data on this server"
 
 
 def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Path) -> None:
@@ -169,13 +169,13 @@ def data_of(layout, role):
 def test_shared_data_is_deleted_only_with_its_last_user(tmp_path):
     layout = shared_node(tmp_path)
     (layout.state / "api" / "private").write_text("of api")
-    clean.clean(layout, "api", frozenset({"web"}), sure=True)
+    clean.delete_removed_role_data(layout, "api", frozenset({"web"}), sure=True)
     assert not list(tmp_path.rglob("private"))
     assert data_of(layout, "db") == data_of(layout, "web") == ["keys", "more keys"]
     assert (tmp_path / "nodes" / NODE / "dump.rdb").read_text() == "keys"  # for a downgrade to 0.1.0
-    clean.clean(layout, "web", frozenset(), sure=True)
+    clean.delete_removed_role_data(layout, "web", frozenset(), sure=True)
     assert data_of(layout, "db") == ["keys", "more keys"]
-    clean.clean(layout, "db", frozenset(), sure=True)
+    clean.delete_removed_role_data(layout, "db", frozenset(), sure=True)
     assert not list(layout.state.iterdir())
 
 
@@ -199,7 +199,7 @@ def test_a_folder_that_a_running_role_refers_to_is_not_deleted(tmp_path, use):
     else:
         (layout.nodes / NODE / "last-good" / "db.json").write_text(json.dumps({"params": parameters[use]}))
     with pytest.raises(errors.InUseError):
-        clean.clean(layout, "api", frozenset({"db"}), sure=True)
+        clean.delete_removed_role_data(layout, "api", frozenset({"db"}), sure=True)
     assert not (layout.state / "api" / "dump.rdb").is_symlink()
 
 

@@ -231,7 +231,7 @@ async def test_a_full_disk_evicts_copies_of_delivered_entries_but_no_undelivered
 
 
 @pytest.mark.anyio
-@pytest.mark.parametrize("origin", [log.Origin(id="sale-1"), log.Origin(request="abc")])
+@pytest.mark.parametrize("origin", [log.SendIdentity(id="sale-1"), log.SendIdentity(request="abc")])
 async def test_a_repeated_send_appends_nothing_even_after_a_restart_and_a_change_of_the_prefix(
     machine, origin
 ):
@@ -256,24 +256,24 @@ async def test_a_repeated_send_appends_nothing_even_after_a_restart_and_a_change
 
 def test_an_id_whose_entry_a_crash_has_lost_can_be_used_again(machine):
     outbox = machine.open()
-    (kept,) = outbox.append([b"kept"], [log.Origin("1")])
+    (kept,) = outbox.append([b"kept"], [log.SendIdentity("1")])
     (file,) = machine.files()
     before = file.read_bytes()
-    outbox.append([b"lost", b"lost too"], [log.Origin("2"), log.Origin("3")])
+    outbox.append([b"lost", b"lost too"], [log.SendIdentity("2"), log.SendIdentity("3")])
     file.write_bytes(before)
-    machine.open().append([b"later"], [log.Origin("4")])
+    machine.open().append([b"later"], [log.SendIdentity("4")])
     outbox = machine.open()
-    assert [bool(outbox.find(log.Origin(one), b"")) for one in "1234"] == [True, False, False, True]
-    assert outbox.find(log.Origin("1"), b"kept") == (kept, True)
+    assert [bool(outbox.find(log.SendIdentity(one), b"")) for one in "1234"] == [True, False, False, True]
+    assert outbox.find(log.SendIdentity("1"), b"kept") == (kept, True)
 
 
 def test_only_the_newest_ids_are_kept(machine, monkeypatch):
     monkeypatch.setattr(log, "IDS_KEPT", 3)
     outbox = machine.open()
     for number in range(8):
-        outbox.append([b""], [log.Origin(str(number))])
+        outbox.append([b""], [log.SendIdentity(str(number))])
     for one in (outbox, machine.open()):
-        assert [number for number in range(8) if one.find(log.Origin(str(number)), b"")] == [5, 6, 7]
+        assert [number for number in range(8) if one.find(log.SendIdentity(str(number)), b"")] == [5, 6, 7]
 
 
 @pytest.mark.anyio
@@ -296,7 +296,7 @@ async def test_reported_keys_outlast_a_restart_and_have_a_limit(machine, monkeyp
 
 
 def batch(**values):
-    return [(value, log.Origin(sender_id)) for sender_id, value in values.items()]
+    return [(value, log.SendIdentity(sender_id)) for sender_id, value in values.items()]
 
 
 @pytest.mark.anyio
@@ -336,10 +336,10 @@ async def test_a_batch_that_a_power_cut_has_torn_is_completed_by_its_repetition(
 
 def test_an_entry_with_an_id_takes_one_sync(machine, monkeypatch):
     outbox, syncs = machine.open(), []
-    outbox.append([b"first"], [log.Origin("1")])
+    outbox.append([b"first"], [log.SendIdentity("1")])
     monkeypatch.setattr(os, "fdatasync", syncs.append)
     monkeypatch.setattr(os, "fsync", syncs.append)
-    outbox.append([b"second"], [log.Origin("2")])
+    outbox.append([b"second"], [log.SendIdentity("2")])
     assert len(syncs) == 1
 
 
@@ -354,33 +354,33 @@ def test_ids_outlast_a_power_cut_that_loses_everything_unsynced(machine, monkeyp
             synced.append(ids.read_bytes())
 
     monkeypatch.setattr(os, "fdatasync", sync)
-    positions = [outbox.append([b"%d" % number], [log.Origin(str(number))])[0] for number in range(5)]
+    positions = [outbox.append([b"%d" % number], [log.SendIdentity(str(number))])[0] for number in range(5)]
     ids.write_bytes(synced[-1])
     for _restart in range(2):
         outbox = machine.open()
-        found = [outbox.find(log.Origin(str(number)), b"%d" % number) for number in range(5)]
+        found = [outbox.find(log.SendIdentity(str(number)), b"%d" % number) for number in range(5)]
         assert found == [(position, True) for position in positions]
         assert (len(undelivered(outbox)), outbox.damaged_files()) == (5, 0)
 
 
 def test_a_power_cut_at_any_byte_keeps_an_entry_and_its_id_together(machine):
     outbox = machine.open()
-    outbox.append([b"first"], [log.Origin("1")])
+    outbox.append([b"first"], [log.SendIdentity("1")])
     (file,) = machine.files()
     size = file.stat().st_size
-    outbox.append([b"second"], [log.Origin("2")])
+    outbox.append([b"second"], [log.SendIdentity("2")])
     whole, ids = file.read_bytes(), (file.parent / log.IDS).read_bytes()
     for end in range(size, len(whole)):
         for tail in (b"", bytes(len(whole) - end)):
             file.write_bytes(whole[:end] + tail)
             (file.parent / log.IDS).write_bytes(ids)
             assert (undelivered(reopened := machine.open()), reopened.damaged_files()) == ([b"first"], 0)
-            assert [bool(reopened.find(log.Origin(one), b"")) for one in "12"] == [True, False]
+            assert [bool(reopened.find(log.SendIdentity(one), b"")) for one in "12"] == [True, False]
 
 
 @pytest.mark.parametrize("broken", [b"one", b"two"])
 def test_a_damaged_entry_with_an_id_is_reported_and_its_file_is_kept(machine, broken):
-    machine.open().append([b"one", b"two"], [log.Origin("1"), log.Origin("2")])
+    machine.open().append([b"one", b"two"], [log.SendIdentity("1"), log.SendIdentity("2")])
     (file,) = machine.files()
     file.write_bytes(damaged := file.read_bytes().replace(broken, broken.upper()))
     outbox = machine.open()
@@ -392,10 +392,10 @@ async def test_a_stopped_agent_leaves_only_records_that_earlier_releases_know(ma
     monkeypatch.setattr(log, "FILE_ENTRIES", 2)
     stored = spool.Spool(machine.root, machine.clock, machine.random)
     for number in range(3):
-        await stored.send(SALES, b"sale", log.Origin(str(number)))
+        await stored.send(SALES, b"sale", log.SendIdentity(str(number)))
     assert stored.logs[SALES].backlog_after(messages.START).size_bytes == 12
     await stored.seal()
     assert [file.stat().st_size / (records.OVERHEAD_BYTES + 4) for file in machine.files()] == [2, 1]
-    assert (await stored.send(SALES, b"sale", log.Origin("2"))).is_repeated
-    await stored.send(SALES, b"later", log.Origin("3"))
+    assert (await stored.send(SALES, b"sale", log.SendIdentity("2"))).is_repeated
+    await stored.send(SALES, b"later", log.SendIdentity("3"))
     assert undelivered(machine.open()) == [b"sale"] * 3 + [b"later"]

@@ -22,4 +22,4 @@ def test_a_parked_server_runs_nothing_of_an_old_document(state: objects.Admissio
         fqdn="acme.example",
     )
     own = objects.Admission(1, 9, names.ServerId("id"), "", state, C1, names.SiteName("central"), ())
-    assert bool(placement.nodes(own, expansion.expand(document))) is runs
+    assert bool(placement.desired_workers(own, expansion.expand(document))) is runs

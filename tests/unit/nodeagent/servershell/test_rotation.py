@@ -38,10 +38,12 @@ def document(pin, *, has_standby=False, tuning="0"):
 
 def waiting(server, report, wall, **changes):
     """Return the wait of a server whose only partner has sent `report`, or is offline if that is None."""
-    shared, machine = rotation.for_switch(document(OLD), document(NEW), server), deferral.Deferral()
+    shared, machine = rotation.for_switch(document(OLD), document(NEW), server), deferral.PendingRestart()
     machine.set_schedule(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared, **changes), 0.0)
     machine.check_conditions(wall, 0.0)
-    machine.on_partner_reports(dict.fromkeys(machine.next_partners(0.0), report) if report else {}, 0.0)
+    machine.on_partner_reports(
+        dict.fromkeys(machine.partners_due_for_poll(0.0), report) if report else {}, 0.0
+    )
     return machine
 
 

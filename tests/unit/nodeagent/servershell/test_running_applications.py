@@ -114,7 +114,7 @@ def test_open_window_starts_every_waiting_application(server):
 
 
 def test_peers_learn_the_revision_and_the_wait_of_each_application(server):
-    listener = peer_replicas.Listener(None, server.ack, own_report.OwnReport(server.shell))
+    listener = peer_replicas.Listener(None, server.ack, own_report.PeerInfoProvider(server.shell))
     report = msgspec.msgpack.decode(msgspec.msgpack.encode(listener._report()), type=peer_replicas.Report)
     states = map(report.state_for, ("", "shop", "signs", "unknown"))
     assert [(one.version.revision, one.is_waiting, one.progress.reason) for one in states] == [

@@ -8,7 +8,7 @@ BOTH = frozenset({FIRST, SECOND})
 
 
 def test_a_secret_is_deleted_after_a_grace_period_unless_a_role_may_fall_back_to_it():
-    needs, stored = secret_needs.Needs(), {FIRST.pin, SECOND.pin, "unused"}
+    needs, stored = secret_needs.SecretFetchPlanner(), {FIRST.pin, SECOND.pin, "unused"}
     deleted = [
         needs.decide(frozenset({FIRST}), stored, {SECOND.pin}, now).delete
         for now in (0.0, secret_needs.GRACE_S)
@@ -17,7 +17,7 @@ def test_a_secret_is_deleted_after_a_grace_period_unless_a_role_may_fall_back_to
 
 
 def test_a_failing_secret_is_requested_again_and_does_not_delay_the_others():
-    needs = secret_needs.Needs()
+    needs = secret_needs.SecretFetchPlanner()
     assert needs.decide(BOTH, (), (), 0.0).fetch == FIRST
     needs.record_failure(FIRST.pin, 1.0, 0.0)
     assert needs.decide(BOTH, (), (), 0.0).fetch == SECOND

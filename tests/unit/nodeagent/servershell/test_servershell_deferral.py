@@ -20,7 +20,7 @@ def utc(text):
 
 
 def start_time(schedule, arrival, step_s=60):
-    machine = deferral.Deferral()
+    machine = deferral.PendingRestart()
     machine.set_schedule(schedule, 0.0)
     for now in range(0, 3 * 86400, step_s):
         machine.check_conditions(utc(arrival) + now, now)
@@ -62,7 +62,7 @@ def test_an_unknown_time_zone_is_reported_and_never_guessed():
 
 @pytest.mark.parametrize("has_window", [True, False])
 def test_no_window_opens_while_the_clock_is_untrusted(has_window):
-    machine, night = deferral.Deferral(), utc("2026-01-10 03:00")
+    machine, night = deferral.PendingRestart(), utc("2026-01-10 03:00")
     machine.set_schedule(NIGHTLY if has_window else replace(NIGHTLY, period=""), 0.0)
     machine.check_conditions(night, 0.0, is_doubtful=True)
     assert machine.is_due != has_window
@@ -72,7 +72,7 @@ def test_no_window_opens_while_the_clock_is_untrusted(has_window):
 
 @pytest.mark.parametrize(("held_s", "is_due"), [(120, True), (3600, False)])
 def test_a_held_server_follows_only_shortly_after_the_window(held_s, is_due):
-    machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
+    machine, last_minute = deferral.PendingRestart(), utc("2026-01-10 03:59")
     machine.set_schedule(replace(NIGHTLY, is_held=True), 0.0)
     machine.check_conditions(last_minute, 0.0)
     assert not machine.is_due
@@ -124,7 +124,7 @@ WITH_PEER = replace(
 
 def answers(*responses, reported=None):
     """Respond to a server's requests for a permit, repeating the last response, and return when it may start."""
-    machine, remaining = deferral.Deferral(), list(responses)
+    machine, remaining = deferral.PendingRestart(), list(responses)
     machine.set_schedule(WITH_PEER, 0.0)
     for now in range(0, 3600, 2):
         machine.check_conditions(utc("2026-01-10 03:59") + now, now)
@@ -163,7 +163,7 @@ def test_without_a_relay_a_server_asks_the_other_replica(reported, result):
 
 
 def test_a_revision_passes_through_the_states_in_order():
-    machine, night = deferral.Deferral(), utc("2026-01-10 01:00")
+    machine, night = deferral.PendingRestart(), utc("2026-01-10 01:00")
     schedule, states = replace(WITH_PEER, turn=1, checks=(("till", 60.0),)), []
     for step in (
         lambda: machine.set_schedule(replace(schedule, is_held=True), 0.0),
@@ -171,7 +171,7 @@ def test_a_revision_passes_through_the_states_in_order():
         lambda: machine.check_conditions(night, 1.0),
         lambda: (machine.set_schedule(schedule, 2.0), machine.check_conditions(night, 2.0)),
         lambda: machine.check_conditions(night, 2.0 + deferral.QUICK_TURN_S),
-        lambda: machine.on_program_response(machine.next_question(6.0)[0], "", 6.0),
+        lambda: machine.on_program_response(machine.next_program_to_ask(6.0)[0], "", 6.0),
         lambda: machine.on_permit_response(machine.next_request(6.0)[0], "", 6.0),
     ):
         states.append(machine.state)
@@ -180,7 +180,7 @@ def test_a_revision_passes_through_the_states_in_order():
 
 
 def test_a_permit_that_was_not_used_in_time_is_requested_once_more():
-    machine, late = deferral.Deferral(), restart_permits.UNUSED_S
+    machine, late = deferral.PendingRestart(), restart_permits.UNUSED_S
     machine.set_schedule(WITH_PEER, 0.0)
     machine.check_conditions(utc("2026-01-10 01:00"), 0.0)
     machine.on_permit_response(machine.next_request(0.0)[0], "", 0.0)
@@ -194,7 +194,10 @@ def test_a_permit_that_was_not_used_in_time_is_requested_once_more():
 
 
 def test_a_permit_for_an_earlier_schedule_is_ignored():
-    machine, schedule = deferral.Deferral(), replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ()))
+    machine, schedule = (
+        deferral.PendingRestart(),
+        replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ())),
+    )
     machine.set_schedule(schedule, 0.0)
     machine.check_conditions(utc("2026-01-10 03:00"), 0.0)
     number, _ = machine.next_request(0.0)
@@ -205,7 +208,7 @@ def test_a_permit_for_an_earlier_schedule_is_ignored():
 
 @pytest.mark.parametrize(("arrives_s", "is_due"), [(30, True), (90, False)])
 def test_a_revision_starts_only_if_its_download_ends_within_the_window(arrives_s, is_due):
-    machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
+    machine, last_minute = deferral.PendingRestart(), utc("2026-01-10 03:59")
     machine.set_schedule(replace(NIGHTLY, lacks="the artifact shop/2"), 0.0)
     machine.check_conditions(last_minute, 0.0)
     assert (machine.is_due, "download of the artifact shop/2" in machine.status_note[1]) == (False, True)
@@ -221,7 +224,7 @@ def test_a_freeze_ends_by_the_clock_of_the_server():
 
 @pytest.mark.parametrize(("replicas_down", "start_s"), [("shop on a1", deferral.TURN_S), (None, 0)])
 def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_down, start_s):
-    machine, permit = deferral.Deferral(), restart_permits.Request(4, "", 1, ())
+    machine, permit = deferral.PendingRestart(), restart_permits.Request(4, "", 1, ())
     machine.set_schedule(planning.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
     for now in range(0, 100, 2):
         machine.check_conditions(0.0, now)
@@ -238,11 +241,11 @@ def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_
     ids=["idle", "gives up", "window closes"],
 )
 def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
-    machine = deferral.Deferral()
+    machine = deferral.PendingRestart()
     machine.set_schedule(replace(NIGHTLY, checks=(("till", give_up_s),)), 0.0)
     for now in range(2, 300, 2):
         machine.check_conditions(utc("2026-01-10 03:59") + now, now)
-        if question := machine.next_question(now):
+        if question := machine.next_program_to_ask(now):
             machine.on_program_response(question[0], "a sale is open" if now < busy_s else "", now)
         if machine.is_due:
             break
@@ -264,7 +267,7 @@ def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replic
 
 
 def test_a_denied_permit_names_the_replica_that_is_down():
-    machine = deferral.Deferral()
+    machine = deferral.PendingRestart()
     machine.set_schedule(replace(NIGHTLY, permit=restart_permits.Request(5, "digest", 1, ())), 0.0)
     machine.check_conditions(utc("2026-01-10 01:00"), 0.0)
     machine.on_permit_response(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
@@ -272,10 +275,10 @@ def test_a_denied_permit_names_the_replica_that_is_down():
 
 
 def test_a_closed_window_is_checked_with_the_heartbeats_and_still_opens_on_time():
-    machine, opens_at, readings = deferral.Deferral(), 10.5, []
+    machine, opens_at, readings = deferral.PendingRestart(), 10.5, []
     machine.set_schedule(NIGHTLY, 0.3)
     while not machine.is_due:
         readings.append(now := machine.deadline)
-        assert machine.poll_clock_due(now)
+        assert machine.take_due_clock_reading(now)
         machine.check_conditions(utc("2026-01-10 21:00") - opens_at + now, now)
     assert readings == [0.3, 2, 4, 6, 8, 10, 11]

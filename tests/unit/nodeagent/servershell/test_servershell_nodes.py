@@ -156,7 +156,7 @@ def without_its_document(made: cluster.Cluster, floor: names.Version, name: str 
 
 def test_nodes_go_on_while_the_document_that_wants_them_is_lost(made: cluster.Cluster) -> None:
     shell = without_its_document(made, names.Version(1, 1))
-    outputs = [*shell.handle(shell_events.Begin(), 0.0), *ticking(shell, 0.0, 30.0)]
+    outputs = [*shell.handle(shell_events.AdoptionFinished(), 0.0), *ticking(shell, 0.0, 30.0)]
     assert signals(outputs) == []
     assert (shell.status(30.0).state, "is damaged" in shell.status(30.0).detail) == ("placed", True)
     shell.verifier.bodies.add(made.digest, made.body)
@@ -168,10 +168,10 @@ def test_nodes_go_on_while_the_document_that_wants_them_is_lost(made: cluster.Cl
 
 def test_a_server_that_stops_or_never_had_a_document_ends_them_all_the_same(made: cluster.Cluster) -> None:
     stopped = without_its_document(made, names.Version(1, 1))
-    stopped.handle(shell_events.Begin(), 0.0)
+    stopped.handle(shell_events.AdoptionFinished(), 0.0)
     assert signals(list(stopped.handle(shell_events.StopNodes(), 1.0)))
     new = without_its_document(made, names.NO_VERSION)
-    assert signals(list(new.handle(shell_events.Begin(), 0.0)))
+    assert signals(list(new.handle(shell_events.AdoptionFinished(), 0.0)))
 
 
 # --- frozen nodes ---------------------------------------------------------------------------------------------------

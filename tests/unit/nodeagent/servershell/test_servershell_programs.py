@@ -28,7 +28,7 @@ class Server:
         planned = [SimpleNamespace(name="web1", type="process"), SimpleNamespace(name="dc1", type="dc")]
         one = SimpleNamespace(name=NODE, planned=SimpleNamespace(roles=planned), roles=("web1", "dc1"))
         nodes = cast("dict[names.NodeName, node.Node]", {NODE: one})
-        self.programs = programs.Programs(settings.ServerDirectoryLayout(root), lambda: nodes)
+        self.programs = programs.ProgramRequests(settings.ServerDirectoryLayout(root), lambda: nodes)
 
     async def ask(self, verb: str, **fields: Any) -> tuple[str, Any]:
         data = msgspec.json.encode(fields)

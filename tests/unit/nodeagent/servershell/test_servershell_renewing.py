@@ -95,7 +95,7 @@ class Stand:
     async def running(self, *, new_key: bool | None = None) -> AsyncIterator[credentials.Credentials]:
         """One life of a ServerShell."""
         machine = self.made.shell()
-        machine.handle(shell_events.Begin(), 0.0)
+        machine.handle(shell_events.AdoptionFinished(), 0.0)
         own = credentials.Credentials(authority.Identity.load(self.disk), self.clock)
         env = driver.DriverEnv(self.clock, mic_world.Random(), own)
         acting = cast("Any", Acting(machine))

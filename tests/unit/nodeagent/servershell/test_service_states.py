@@ -28,7 +28,9 @@ def listed_with(ack):
     shell = application_server.Server(application_server.document(signs=None, declared=())).shell
     (worker,) = shell.nodes.values()
     worker.ack = ack and msgspec.structs.replace(worker.ack, roles=(ack,))
-    (service,) = own_services.apply_acks(planned_services.list_for_server(shell.expanded, "n1"), [worker])
+    (service,) = own_services.with_current_states(
+        planned_services.list_for_server(shell.expanded, "n1"), [worker]
+    )
     return service.state, service.port
 
 

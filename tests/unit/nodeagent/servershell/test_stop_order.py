@@ -102,11 +102,13 @@ def test_a_cycle_does_not_block_the_stop():
 def test_a_restart_waits_for_a_running_dependent_until_that_is_known_to_stay(tmp_path):
     old, new = names.Version(1, 1), names.Version(1, 2)
     stat = procfs.stat("self")
-    orphans.record(tmp_path / "shop", "shop", effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
-    marks = ready_marks.Marks(tmp_path / "shop")
+    orphans.record_main_process(
+        tmp_path / "shop", "shop", effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
+    )
+    marks = ready_marks.ReadyMarkWriter(tmp_path / "shop")
     for version, changing, waits in ((old, (), True), (new, (), False), (new, ("shop",), True)):
         marks.publish([], ready_marks.Progress(version, {"shop": ("db",)}, changing))
         assert ready_marks.has_changing_dependent(tmp_path, "db", new) is waits
         assert not ready_marks.has_changing_dependent(tmp_path, "other", new)
-    orphans.record(tmp_path / "shop", "shop", PROCESS)  # the program has exited
+    orphans.record_main_process(tmp_path / "shop", "shop", PROCESS)  # the program has exited
     assert not ready_marks.has_changing_dependent(tmp_path, "db", new)

@@ -7,7 +7,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.upgrades.upgrade import Failure, Probation, Reachability, State
+from nodeagent.servershell.upgrades.upgrade import Failure, ProbationBaseline, Reachability, State
 
 Level, Outcome = messages.Level, messages.Outcome
 
@@ -23,7 +23,7 @@ Level, Outcome = messages.Level, messages.Outcome
     ],
 )
 def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, result):
-    state = State("2", "1", Probation(needs))
+    state = State("2", "1", ProbationBaseline(needs))
     assert upgrade.evaluate_probation(state, workers, reach, 0.0)[0].trial.started
     ended, _ = upgrade.evaluate_probation(state, workers, reach, upgrade.PROBATION_S)
     assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
@@ -31,12 +31,15 @@ def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, 
 
 def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     doubtful = State("1", failure=Failure("2", "cannot reach", Reachability.COORDINATOR))
-    assert upgrade.after_failure(doubtful, "2", Reachability.PARENT, 1e6) == doubtful
-    assert upgrade.after_failure(doubtful, "2", Reachability.COORDINATOR, upgrade.LINE_S).failure is None
-    confirmed = upgrade.after_failure(doubtful, "2", Reachability.COORDINATOR, 5.0)
+    assert upgrade.clear_outdated_failure(doubtful, "2", Reachability.PARENT, 1e6) == doubtful
+    assert (
+        upgrade.clear_outdated_failure(doubtful, "2", Reachability.COORDINATOR, upgrade.LINE_S).failure
+        is None
+    )
+    confirmed = upgrade.clear_outdated_failure(doubtful, "2", Reachability.COORDINATOR, 5.0)
     assert confirmed.failure == Failure("2", "cannot reach")
-    assert upgrade.after_failure(confirmed, "2", Reachability.COORDINATOR, 1e6) == confirmed
-    assert upgrade.after_failure(confirmed, "1", Reachability.NOTHING, 1e6).failure is None
+    assert upgrade.clear_outdated_failure(confirmed, "2", Reachability.COORDINATOR, 1e6) == confirmed
+    assert upgrade.clear_outdated_failure(confirmed, "1", Reachability.NOTHING, 1e6).failure is None
 
 
 @pytest.mark.parametrize(
@@ -44,7 +47,7 @@ def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     [
         (State("2", "1"), (Level.READY, Outcome.OK, "")),
         (State("1"), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
-        (State("2", "1", Probation()), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
+        (State("2", "1", ProbationBaseline()), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
         (State("1", failure=Failure("2", "x")), (Level.APPLIED, Outcome.FAILED, messages.UPGRADE_FAILED)),
     ],
 )

@@ -43,9 +43,9 @@ def change(workers, planned, *, restarts):
     """Return the outputs that follow the assessment of a change."""
     workers.plan([planned])
     (request,) = workers.converge(2.0).outputs
-    assert (request.planned, workers.assessing_applications) == (planned, {"default"})
+    assert (request.planned, workers.applications_on_hold) == (planned, {"default"})
     workers.handle_event(events.ChangeAssessed(planned, restarts), 2.0)
-    assert not workers.assessing_applications
+    assert not workers.applications_on_hold
     return workers.converge(2.0).outputs
 
 

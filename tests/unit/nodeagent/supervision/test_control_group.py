@@ -31,9 +31,9 @@ def test_members_are_those_of_the_role_or_of_the_whole_node(
     assert other is not None
     (group / "cgroup.procs").write_text("11\n12\n", encoding="ascii")
     (other / "cgroup.procs").write_text("13\n", encoding="ascii")
-    assert control_group.members(tmp_path / "node", "web") == {11, 12}
-    assert control_group.members(tmp_path / "node", None) == {11, 12, 13}
-    assert control_group.members(tmp_path / "elsewhere", None) == frozenset()
+    assert control_group.member_pids(tmp_path / "node", "web") == {11, 12}
+    assert control_group.member_pids(tmp_path / "node", None) == {11, 12, 13}
+    assert control_group.member_pids(tmp_path / "elsewhere", None) == frozenset()
     assert control_group.ensure(tmp_path / "elsewhere", "web") is None
     assert len(list(group.parent.parent.glob("tiercast-*"))) == 1, "none is left that nobody would find again"
 
@@ -81,10 +81,10 @@ def test_limits_never_enable_controllers_in_a_unit_that_systemd_could_not_restar
     monkeypatch.setattr(control_group, "_is_delegated", delegated.__contains__)
     monkeypatch.setattr(control_group, "root", control_group.root.__wrapped__)
     monkeypatch.setattr(control_group, "_systemd_version", lambda: 257)
-    assert control_group.obstacle("memory") == ""
+    assert control_group.why_controller_unusable("memory") == ""
     monkeypatch.setattr(control_group, "_systemd_version", lambda: 258)
-    assert "server install" in control_group.obstacle("memory")
+    assert "server install" in control_group.why_controller_unusable("memory")
     delegated.add(companion)
-    assert (control_group.root(), control_group.obstacle("memory")) == (companion, "")
+    assert (control_group.root(), control_group.why_controller_unusable("memory")) == (companion, "")
     (companion / "cgroup.procs").write_text("12\n", encoding="ascii")
-    assert "contains processes" in control_group.obstacle("memory")
+    assert "contains processes" in control_group.why_controller_unusable("memory")

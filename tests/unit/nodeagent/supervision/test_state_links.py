@@ -47,16 +47,16 @@ def test_a_shared_file_is_handed_over_to_a_renamed_role(layout):
     (layout.state / "old").mkdir()
     (layout.state / "old" / "shared").write_text("prices")
     shared_data.replace_link(layout.state / "db" / "shared", layout.state / "old" / "shared")
-    shared_data.move_out(layout.state, "old", {"db"})
+    shared_data.move_shared_files_out(layout.state, "old", {"db"})
     assert (layout.state / "db" / "shared").read_text() == "prices"
 
 
 @pytest.mark.parametrize("name", ["sales", "db"])
 def test_server_clean_knows_a_renamed_role_by_both_names(layout, name):
     with pytest.raises(errors.InUseError):
-        clean.clean(layout, name, frozenset({"sales", "db"}), sure=True)
-    assert clean.table(layout, frozenset()).split()[0] == "sales"
-    clean.clean(layout, name, frozenset(), sure=True)
+        clean.delete_removed_role_data(layout, name, frozenset({"sales", "db"}), sure=True)
+    assert clean.format_leftover_table(layout, frozenset()).split()[0] == "sales"
+    clean.delete_removed_role_data(layout, name, frozenset(), sure=True)
     assert not list(layout.state.glob("[!.]*"))
 
 
@@ -65,5 +65,5 @@ def test_a_role_that_an_earlier_release_has_renamed_gets_no_link_but_can_be_clea
     (layout.state / "db" / "files" / "db").mkdir(parents=True)
     start(layout.state, "sales", "db")
     assert not (layout.state / "sales").exists()
-    clean.clean(layout, "sales", frozenset(), sure=True)
+    clean.delete_removed_role_data(layout, "sales", frozenset(), sure=True)
     assert not (layout.state / "db").exists()
