@@ -268,12 +268,10 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
             yield _Comparison(task, f"{own_ms:.2f} ms", "etcd", f"{peer_ms:.2f} ms", own_ms / peer_ms)
     branches = measures.medians(folder.figures(BRANCHES))
     for name in HEADLINE:
-        match [one for one in branches if one.figure == name]:
-            case [own, salt]:
-                own_text, salt_text = map(chain_table.format_figure, (own, salt))
-                yield _Comparison(
-                    chain_table.DAY_TITLES[name], own_text, "Salt", salt_text, own.value / salt.value
-                )
+        if len(pair := [one for one in branches if one.figure == name]) == 2:
+            ours_text, salt_text = map(chain_table.format_figure, pair)
+            ratio = pair[0].value / pair[1].value
+            yield _Comparison(chain_table.DAY_TITLES[name], ours_text, "Salt", salt_text, ratio)
 
 
 def _headline(folder: Folder) -> str:

@@ -215,8 +215,8 @@ class Folder:
                 if (
                     is_complete
                     or stat.S_ISDIR(status.st_mode)
-                    or folder._has_no_other_hard_links(name, status)
-                ):  # noqa: SLF001 same class
+                    or folder._has_no_other_hard_links(name, status)  # noqa: SLF001 same class
+                ):
                     syscalls.change_owner(handle, user, group)
                     del skipped[status.st_dev, status.st_ino]
         os.fchown(self.descriptor, user, group)

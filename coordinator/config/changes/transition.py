@@ -172,22 +172,17 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.RoleAction.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
-    obstacles = (
-        _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes) + unreadable
-    )
-    obstacles += _skipped_server_data_risks(inputs, skipped, catalogue)
+    obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes)
+    obstacles += unreadable + _skipped_server_data_risks(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
-    warnings += tuple(
-        RuleWarning("exec", text) for text in exec_warnings.coordinator_exec_warnings(before, expanded)
-    )
-    warnings += tuple(RuleWarning("standby", text) for text in data_sets.warnings(before, expanded))
-    warnings += tuple(
-        RuleWarning("data", text) for text in data_sets.no_longer_stateful_warnings(before, expanded)
-    )
-    warnings += tuple(
-        RuleWarning("stop", text) for text in stop_warnings.long_timeout_warnings(before, difference)
-    )
+    texts_by_rule = {
+        "exec": exec_warnings.coordinator_exec_warnings(before, expanded),
+        "standby": data_sets.warnings(before, expanded),
+        "data": data_sets.no_longer_stateful_warnings(before, expanded),
+        "stop": stop_warnings.long_timeout_warnings(before, difference),
+    }
+    warnings += tuple(RuleWarning(rule, text) for rule, texts in texts_by_rule.items() for text in texts)
     removals = removal_guard.count_removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals

@@ -177,8 +177,10 @@ def _running_roles(context: values.PlaceholderFiller, roles: Iterable[layout.Rol
 
 
 def _query_roles(
-    context: values.PlaceholderFiller, like: str | None = None, **criteria: Any
-) -> list[_RoleView]:  # noqa: ANN401 values of a template
+    context: values.PlaceholderFiller,
+    like: str | None = None,
+    **criteria: Any,  # noqa: ANN401 values of a template
+) -> list[_RoleView]:
     """Implement the template function `roles(like=..., type=..., site=...)`, which returns the enabled, placed
     roles that match all given criteria. `site` defaults to the site of the role whose file is being rendered, and
     `*` selects all sites.

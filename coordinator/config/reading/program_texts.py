@@ -32,8 +32,10 @@ def keep_spelling(document: dict[str, Any], spelling: variable_numbers.Spelling,
 
 
 def _scalars_matching(
-    owner: Any, steps: list[str], path: findings.Path
-) -> Iterator[tuple[Any, Any, findings.Path]]:  # noqa: ANN401 plain data
+    owner: Any,  # noqa: ANN401 plain data
+    steps: list[str],
+    path: findings.Path,
+) -> Iterator[tuple[Any, Any, findings.Path]]:
     if steps[0] != "*":
         keys = steps[:1] if isinstance(owner, dict) and steps[0] in owner else []
     elif isinstance(owner, list):

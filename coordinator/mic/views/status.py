@@ -321,10 +321,7 @@ async def status(
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     warned, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.JobReportTable).failed_jobs(ctx.state.expanded, frozenset(wanted))
-    old_workers, low_disks = (
-        _servers_with_old_workers(ctx, wanted, sites),
-        machines.low_disks(ctx, frozenset(wanted)),
-    )
+    old_workers = _servers_with_old_workers(ctx, wanted, sites)
     failover_state = ctx.component(failover.FailoverState)
     shown = set(wanted) if only is not None or request.site else None
     groups, problems = failover_state.states(shown), tracking.current(ctx.root, shown, request.application)
@@ -343,7 +340,7 @@ async def status(
         remarked_count=len(warned),
         failed_jobs=tuple(failed_jobs[:NAMED]),
         failed_jobs_count=len(failed_jobs),
-        low_disks=tuple(low_disks[:NAMED]),
+        low_disks=tuple((low_disks := machines.low_disks(ctx, frozenset(wanted)))[:NAMED]),
         low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
         newer_sites=_sites_with_newer_revision(ctx),

@@ -77,8 +77,11 @@ COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
 
 
 def pop_request_fields(
-    values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False
-) -> dict[str, Any]:  # noqa: ARG001 a released parameter
+    values: dict[str, Any],
+    *,
+    runs: bool = True,
+    is_rollback: bool = False,  # noqa: ARG001 a released parameter
+) -> dict[str, Any]:
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 

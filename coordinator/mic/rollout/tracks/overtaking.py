@@ -137,13 +137,8 @@ async def separate_from_rollout(
     active = await secret_pins.active_document(ctx)
     staged = await composition.staged_document(ctx, record)
     result, overlap = await plan.run_in_thread_if_large(
-        requested,
-        merge.merge_with_conflicts,
-        active.document,
-        staged.document,
-        active.document,
-        requested.document,
-    )
+        requested, merge.merge_with_conflicts, active.document, staged.document, active.document, requested.document
+    )  # fmt: skip
     now = await _merge_and_compile_sources(ctx, staged, active, requested)
     later = await _merge_and_compile_sources(ctx, active, staged, requested)
     if (
@@ -152,9 +147,8 @@ async def separate_from_rollout(
         and not overlap
         and await merging.source_matches_document(requested, result.active)
     ):
-        now = (
-            requested  # it lacks the staged change already, which a merge of texts can mistake for a conflict
-        )
+        # The request lacks the staged change already, which a merge of texts can mistake for a conflict.
+        now = requested
     # The compiler copies a whole parameter into each role that differs from its template. A merge of compiled
     # documents would therefore mistake the rollout's value in such a copy for a part of this change.
     is_compiled = kept_source.is_source(requested.texts) and kept_source.contents_differ(

@@ -111,10 +111,8 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     settings = _replace(joint or objects.RestartPolicy(""), queued=(), frozen=(), cleared=None, pending=())
     needed = _needed_applications(after.document, found, changes)
     if not needed:
-        changes, settings = (
-            [pending.copy_for_application(one, "") for one in changes],
-            _replace(settings, cleared=()),
-        )
+        changes = [pending.copy_for_application(one, "") for one in changes]
+        settings = _replace(settings, cleared=())
     restart_policy = _replace(settings, pending=pending.encode_changes(changes, after.document))
     target = _replace(
         own,
@@ -129,9 +127,8 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
         ),
     )
     after = _replace(after, prepared=before.prepared if is_kept else after.prepared)
-    return with_track_records(
-        with_target(after, target), {name: found[name] for name in found.keys() & {_JOINT, *needed}}
-    )
+    latest_by_track = {name: found[name] for name in found.keys() & {_JOINT, *needed}}
+    return with_track_records(with_target(after, target), latest_by_track)
 
 
 def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:
