@@ -319,7 +319,7 @@ def update(folder: pathlib.Path, pages: Sequence[pathlib.Path]) -> list[str]:
     for page in pages:
         text = page.read_text(encoding="utf-8")
         page.write_text(_BLOCK.sub(replace, text), encoding="utf-8")
-        if f"]({CHART})" in text:
+        if "<!-- figures: headline -->" in text:
             _draw_chart(Folder(folder), page.parent / CHART)
     return problems
 
