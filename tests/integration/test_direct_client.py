@@ -299,9 +299,10 @@ def test_a_forked_child_opens_its_own_connection_and_leaves_that_of_its_parent_i
     assert system.https_verbs == ["kv.endpoints", "kv.endpoints"]
 
 
-def test_histories_are_linearizable_across_both_paths_and_lost_connections(system):
-    shared, history, numbers = system.client(), [], itertools.count()
-    clients = [shared, shared, system.client(), system.client(path="https")]
+def test_histories_are_linearizable_across_all_paths_and_lost_connections(system):
+    direct_only, standby = system.client(), system.start_standby()
+    shared, history, numbers = system.client(path="standby"), [], itertools.count()
+    clients = [shared, shared, system.client(path="standby"), direct_only, system.client(path="https")]
     kinds = store_history.Kind
 
     def work(client):
@@ -310,6 +311,8 @@ def test_histories_are_linearizable_across_both_paths_and_lost_connections(syste
             value, start = str(number).encode(), time.monotonic()
             if number % 100 == 99:
                 system.portal.call(drop_connections, system)
+            if number % 150 == 149:
+                system.portal.call(standby.direct.disconnect_all)
             if number % 3 == 0:
                 fields = {"kind": kinds.PUT, "value": value, "revision": client.put("a", value)}
             elif number % 3 == 1 or seen is None:
@@ -326,3 +329,45 @@ def test_histories_are_linearizable_across_both_paths_and_lost_connections(syste
     assert store_history.unexplained(history) + store_history.contradictions(history) == []
     assert shared.get("a").version == sum(one.kind is kinds.PUT or bool(one.succeeded) for one in history)
     assert system.count("kv.txn") > 0
+    assert standby.requests["kv.get", ""] > 0
+
+
+def test_a_watch_has_every_change_once_while_it_moves_between_coordinators(system):
+    standby = system.start_standby()
+    client = system.client(path="standby")
+    watch = client.watch("a", revision=client.put("a", "first"))
+    next(watch)
+
+    def follow_until_served_by(coordinator):
+        def is_served():
+            expected, received = [client.put("a", "x") for _ in range(3)], []
+            while len(received) < len(expected):
+                received += [event.item.mod_revision for event in next(watch).events]
+            assert received == expected
+            return waits(coordinator)
+
+        until(is_served)
+
+    follow_until_served_by(standby)
+    standby.backend.is_serving = False
+    system.portal.call(standby.direct.disconnect_all)
+    follow_until_served_by(system)
+    standby.backend.is_serving = True
+    follow_until_served_by(standby)
+    watch.close()
+
+
+def test_a_watch_from_now_at_a_standby_does_not_start_at_an_outdated_revision(system, monkeypatch):
+    standby, store = system.start_standby(), system.mic.ctx.store
+    outdated = system.portal.call(store.status)
+    revision = system.client().put("a", "earlier")
+
+    async def report_outdated_status():  # as from an etcd member that lags or does not respond
+        return outdated
+
+    monkeypatch.setattr(store, "status", report_outdated_status)
+    peer = system.peer(standby=standby)
+    peer.send(frames.Request(1, "kv.watch", msgspec.json.encode(kv.Watch(key="a", wait_s=0.05))))
+    watched = msgspec.json.decode(peer.receive().body, type=kv.Watched)
+    assert watched.events == ()
+    assert watched.revision >= revision

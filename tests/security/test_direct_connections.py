@@ -21,12 +21,25 @@ def system(tmp_path):
         yield running
 
 
+@pytest.fixture(params=["active", "standby"])
+def standby(request, system):
+    """The standby to which the test connects, or None for the active coordinator."""
+    return system.start_standby() if request.param == "standby" else None
+
+
 def until(condition):
     conditions.until(condition, "the expected state", within_s=direct_world.WITHIN_S)
 
 
 def request(number, verb, body):
     return frames.Request(number, verb, msgspec.json.encode(body))
+
+
+def code_at_standby(verb, code_at_active):
+    """A standby serves only reads, and leaves a denial to the active coordinator, which audits it."""
+    if verb not in {V.KV_GET, V.KV_WATCH, frames.STREAM}:
+        return errors.NoCoordinatorError.code
+    return errors.RefusedError.code if code_at_active == "not_allowed" else code_at_active
 
 
 def requests_for(key):
@@ -50,40 +63,41 @@ def requests_for(key):
 
 
 @pytest.mark.parametrize(
-    ("role", "domain", "scopes"),
+    ("role", "domain", "scopes", "site"),
     [
-        ("viewer", "", ()),
-        ("operator", "", ()),
-        ("administrator", "", ()),
-        ("administrator", people_world.BRANCH, ()),
-        ("operator", "", ("kv:/app/:rw",)),
-        ("operator", "", ("kv:/app/:r",)),
-        ("operator", "", ("cfg",)),
+        ("viewer", "", (), ""),
+        ("operator", "", (), ""),
+        ("administrator", "", (), ""),
+        ("administrator", people_world.BRANCH, (), ""),
+        ("operator", "", ("kv:/app/:rw",), ""),
+        ("operator", "", ("kv:/app/:r",), ""),
+        ("operator", "", ("cfg",), ""),
+        ("operator", "", (), "north"),
     ],
 )
-def test_every_operation_needs_the_same_rights_as_over_https(system, role, domain, scopes):
-    token = system.new_token("eve", role, domain, scopes=scopes)
+def test_every_operation_needs_the_same_rights_as_over_https(system, standby, role, domain, scopes, site):
+    token = system.new_token("eve", role, domain, site, scopes=scopes)
     codes = set()
-    for key in ("app/x", "other/x", f"@{people_world.BRANCH}/x", "/config/x", "/private/x"):
+    for key in ("app/x", "other/x", f"@{people_world.BRANCH}/x", "/config/x", "/private/x", "/domains/x"):
         if not key.startswith("/"):
             system.request(V.KV_PUT, kv.Put(key=key))
-        peer = system.peer(token)
+        peer = system.peer(token, standby)
         for number, (verb, body, https_verb, https_body) in enumerate(requests_for(key), 1):
             peer.send(request(number, verb, body))
             code = peer.receive().code
             expected, _ = system.portal.call(
                 lambda verb=https_verb, body=https_body: system.world.ask(system.mic, verb, body, token=token)
             )
-            assert code == expected, (key, verb)
-            codes.add(code)
+            assert code == (code_at_standby(verb, expected) if standby else expected), (key, verb)
+            codes.add(expected)
     assert "not_allowed" in codes
 
 
-def test_no_other_operation_is_offered_even_to_an_administrator(system):
-    peer = system.peer()
+def test_no_other_operation_is_offered_even_to_an_administrator(system, standby):
+    peer = system.peer(standby=standby)
     for verb in set(V) - leader.VERBS:
         peer.send(request(1, verb, {}))
-        assert peer.receive().code == "not_found"
+        assert peer.receive().code == (errors.NoCoordinatorError.code if standby else "not_found")
 
 
 def test_a_denial_is_audited_with_the_address_of_the_client(system):
@@ -105,9 +119,9 @@ def expire(system, _token):
 
 
 @pytest.mark.parametrize("end", [revoke, expire])
-def test_a_change_after_the_end_of_a_token_is_not_delivered(system, end):
+def test_a_change_after_the_end_of_a_token_is_not_delivered(system, standby, end):
     token, writer = system.new_token("eve", ttl_s=3600.0), system.client()
-    client = system.client(token)
+    client = system.client(token, path="standby" if standby else "direct")
     watch = client.watch("a", revision=writer.put("a", "before"))
     next(watch)
     end(system, token)
@@ -119,16 +133,29 @@ def test_a_change_after_the_end_of_a_token_is_not_delivered(system, end):
 
 
 @pytest.mark.parametrize("end", [revoke, expire])
-def test_a_stream_without_changes_ends_with_its_token(system, end, monkeypatch):
+def test_a_stream_without_changes_ends_with_its_token(system, standby, end, monkeypatch):
     monkeypatch.setattr(server, "RECHECK_S", 0.05)
     token = system.new_token("eve", ttl_s=3600.0)
     revision = system.request(V.KV_PUT, kv.Put(key="a"))["revision"]
-    peer = system.peer(token)
+    peer = system.peer(token, standby)
     peer.send(request(1, frames.STREAM, kv.Watch(key="a", revision=revision)))
     assert peer.receive().more
     end(system, token)
     assert peer.receive().code == "unauthenticated"
     assert peer.receive() is None
+
+
+@pytest.mark.parametrize("end", [revoke, expire])
+def test_a_long_poll_at_a_standby_delivers_no_change_after_the_end_of_its_token(system, end):
+    token, standby = system.new_token("eve", ttl_s=3600.0), system.start_standby()
+    revision = system.request(V.KV_PUT, kv.Put(key="a"))["revision"]
+    peer = system.peer(token, standby)
+    peer.send(request(1, V.KV_WATCH, kv.Watch(key="a", revision=revision + 1, wait_s=25.0)))
+    peer.send(request(2, V.KV_GET, kv.Range(key="a")))
+    assert peer.receive().number == 2  # so the earlier request has been authorized
+    end(system, token)
+    system.request(V.KV_PUT, kv.Put(key="a"))
+    assert peer.receive().code == "unauthenticated"
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """A coordinator with an in-memory store, its port for direct connections, and a web role, all in one background thread."""
 
+import collections
 import contextlib
 import pathlib
 import socket
@@ -15,8 +16,9 @@ import msgspec
 import tiercast
 from coordinator import limits
 from coordinator.api.direct import server as direct_server
+from coordinator.api.direct import standby as direct_standby
 from coordinator.api.http import server as http_server
-from coordinator.apitypes import frames
+from coordinator.apitypes import frames, kv, people
 from coordinator.client.portable import runtimes
 from coordinator.hop import serve
 from coordinator.host import clock, metrics
@@ -28,6 +30,24 @@ from tests.support import builders, mic_world, people_world
 
 HOST = "127.0.0.1"
 WITHIN_S = 15.0
+
+
+class Standby:
+    """The port of a standby coordinator, which shares the active coordinator's store as it would share an etcd."""
+
+    def __init__(self, system: "System") -> None:
+        self.backend = direct_standby.Standby(system.mic.ctx.store, system.world.clock)
+        self.backend.is_serving = True
+        self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
+        self.backend.count = lambda verb, code: self.requests.update([(verb, code)])
+        self.direct = direct_server.Server(self.backend, system.direct._tls)
+        listener = socket.create_server((HOST, 0))
+        listener.settimeout(0)
+        self.listener = serve.Server(listener, None, None, limits.LINKS, self.direct)
+
+    async def close(self) -> None:
+        await self.direct.close()
+        await self.listener.close("stopped")
 
 
 class System:
@@ -87,17 +107,33 @@ class System:
                 await self.stop_listening()
                 await web.cleanup()
 
+    def start_standby(self) -> Standby:
+        """Start a standby, which the active coordinator offers to every client from now on."""
+        standby = self.portal.call(Standby, self)
+        self.cleanups.callback(self.portal.call, standby.close)
+        offered = (
+            *self.service.list_endpoints(),
+            kv.Endpoint(host=HOST, port=standby.listener.port, active=False),
+        )
+        self.service.list_endpoints = lambda: offered
+        return standby
+
     def request(self, verb: str, request: msgspec.Struct | None = None) -> Any:
         code, answer = self.portal.call(self.world.ask, self.mic, verb, request)
         assert code == "", answer
         return answer
 
-    def new_token(self, name: str, role: str = "operator", domain: str = "", **more: Any) -> str:
-        self.portal.call(lambda: self.world.add(self.mic, name, role, domain=domain))
+    def new_token(
+        self, name: str, role: str = "operator", domain: str = "", site: str = "", **more: Any
+    ) -> str:
+        sites = people.SiteLimit(site) if site else None
+        self.portal.call(lambda: self.world.add(self.mic, name, role, domain=domain, sites=sites))
         return self.portal.call(lambda: self.world.new_token(self.mic, name, domain, **more))
 
     def client(self, token: str = "", *, path: str = "direct", retry: float = 15.0) -> tiercast.Client:
-        """Return a client. With the path `direct`, it already has its connection; with `https`, it never gets one."""
+        """Return a client. With the path `direct`, it already has its connection; with `standby`, also one to a
+        standby; with `https`, it never gets one.
+        """
         client = tiercast.Client(
             servers=self.url, ca=self.ca, token=token or self.world.token.text, retry=retry
         )
@@ -106,15 +142,18 @@ class System:
             client._api.channel = None
         elif path == "direct":
             assert runtimes.run(client._api.channel.connection(runtimes.BLOCKING, WITHIN_S))
+        elif path == "standby":
+            assert runtimes.run(client._api.channel.connection(runtimes.BLOCKING, WITHIN_S))
+            assert runtimes.run(client._api.channel.standby(runtimes.BLOCKING, WITHIN_S))
         return client
 
     def count(self, verb: str) -> int:
         """Return how many requests for an operation have succeeded on direct connections."""
         return self.service.requests[verb, ""]
 
-    def peer(self, token: str | None = "") -> "Peer":
+    def peer(self, token: str | None = "", standby: Standby | None = None) -> "Peer":
         """Open a connection that exchanges plain frames. With the token None, it sends no `Hello`."""
-        plain = socket.create_connection((HOST, self.listener.port), WITHIN_S)
+        plain = socket.create_connection((HOST, (standby or self).listener.port), WITHIN_S)
         plain.sendall(frames.PREFACE)
         context = tls.pinned_client_context(self.ca.read_bytes())
         peer = Peer(self.cleanups.enter_context(context.wrap_socket(plain, server_hostname=HOST)))

@@ -46,6 +46,13 @@ class _Access(operations.ReadAccess):
     """The access to the keys that a standby can serve."""
 
     reported: upward_keys.Matcher
+    identity: object
+    """The result of `Standby.identify` when the request was authorized."""
+
+    async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
+        # The revision in etcd's status is not read with a quorum, so it may be outdated.
+        revision = revision or (await self.space.store.scan(keys.LEASE, limit=1)).revision + 1
+        return await super().watch(prefix, revision, exact=exact)
 
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
         if key.startswith(ack_keys.PREFIX):
@@ -86,7 +93,10 @@ class Standby:
             return await operations.read(access, dispatch.decode(call.body, kv.Range))
         if verb == base.Verb.KV_WATCH:
             access = await self._authorize(call, base.Verb.KV_WATCH)
-            return await operations.poll(access, dispatch.decode(call.body, kv.Watch))
+            changes = await operations.poll(access, dispatch.decode(call.body, kv.Watch))
+            if await self.identify(call) != access.identity:  # the token may have ended during the wait
+                raise _referral_error()
+            return changes
         raise errors.NoCoordinatorError("this coordinator is a standby", hint="use the active coordinator")
 
     async def watch(self, call: base.Call) -> backend.Feed:
@@ -103,7 +113,7 @@ class Standby:
         name = person.qualified_name(rules.master_domain)
         caller = context.Caller(name, call.source, verb, call.request_id, person)
         access = _Access(self, caller, rules.master_domain, self._clock)
-        access.reported = rules.reported
+        access.reported, access.identity = rules.reported, (person, rules.master_domain)
         return access
 
     async def _authenticate(self, call: base.Call) -> tuple[accounts.Person, _Rules]:
