@@ -12,24 +12,24 @@ Invariants:
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from coordinator import limits
-from coordinator.store import mvcc, port, tree
+from coordinator.store import deletions, mvcc, port, tree
 
 BLOCK: Final = 128  # changes per block; replaying half of them takes about 0.2 ms
 BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values holds fewer changes
 # Memory per event in addition to its key and value, including the keys of older revisions.
 EVENT_BYTES: Final = 850
 
-Events = tuple[port.Event, ...]
+Events = Sequence[port.Event]
 
 
 class _Block:
     """A sequence of consecutive changes to the store, with one change per revision."""
 
-    __slots__ = ("before", "changes", "keys", "newest_s", "revision", "size_bytes")
+    __slots__ = ("before", "changes", "deletions", "is_full", "keys", "newest_s", "revision", "size_bytes")
 
     def __init__(self, revision: int, before: tree.Tree[port.KeyValue]) -> None:
         self.revision = revision
@@ -39,7 +39,11 @@ class _Block:
         self.before = before
         self.changes: list[Events] = []
         self.keys: tuple[bytes, ...] = ()
-        """The keys that the block changed, in sorted order. The field is set when the block is full."""
+        """The keys that the block changed, in sorted order, except those in `deletions`. Both fields are set when the
+        block is full.
+        """
+        self.deletions: list[deletions.Deletions] = []
+        self.is_full = False
         self.size_bytes = 0
         self.newest_s = 0.0
 
@@ -48,10 +52,13 @@ class _Block:
         self.size_bytes += size_bytes
         self.newest_s = now
         if len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES:
-            self.keys = tuple(sorted([event.item.key for change in self.changes for event in change]))
+            self.is_full = True
+            self.deletions = [change for change in self.changes if isinstance(change, deletions.Deletions)]
+            others = [change for change in self.changes if not isinstance(change, deletions.Deletions)]
+            self.keys = tuple(sorted([event.item.key for change in others for event in change]))
 
     def may_have(self, prefix: bytes) -> bool:
-        if not self.keys:
+        if not self.is_full or any(change.with_prefix(prefix) for change in self.deletions):
             return True
         position = bisect_left(self.keys, prefix)
         return position < len(self.keys) and self.keys[position].startswith(prefix)
@@ -92,7 +99,7 @@ class History:
             block.add(events, size_bytes, now)
             self._size_bytes += size_bytes
             self._revision = state.revision
-            if block.keys:
+            if block.is_full:
                 self._blocks.append(_Block(state.revision, state.keys))
         while len(self._blocks) > 1 and self._is_over_limit(now):
             self._size_bytes -= self._blocks.pop(0).size_bytes
@@ -106,27 +113,29 @@ class History:
             self._last if block.revision <= self._last[0] <= revision else (block.revision, block.before)
         )
         for events in block.changes[position - block.revision : revision - block.revision]:
+            if isinstance(events, deletions.Deletions):
+                keys = keys.remove_all(events.keys)
+                continue
             for event in events:
                 item = event.item
                 keys = keys.remove(item.key) if event.deleted else keys.put(item.key, item)
         self._last = revision, keys
         return keys
 
-    def changes_since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]] | None:
-        """Return the changes to keys with this prefix at or after `revision`, as one list per revision. Return
+    def changes_since(self, revision: int, prefix: bytes) -> Iterator[Events] | None:
+        """Return the changes to keys with this prefix at or after `revision`, as one sequence per revision. Return
         None if some of those changes were compacted.
         """
         return None if revision < self.oldest_complete else self._changes_since(revision, prefix)
 
-    def _changes_since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]]:
+    def _changes_since(self, revision: int, prefix: bytes) -> Iterator[Events]:
         first = self._block_index(revision - 1)
         for number in range(first, len(self._blocks)):
             block = self._blocks[number]
             if not block.may_have(prefix):
                 continue
             for events in block.changes[max(revision - 1 - block.revision, 0) :]:
-                result = [event for event in events if event.item.key.startswith(prefix)]
-                if result:
+                if result := deletions.select(events, prefix):
                     yield result
 
     def _block_index(self, revision: int) -> int:
@@ -147,6 +156,8 @@ def size(events: Iterable[port.Event]) -> int:
     """Return the number of bytes that these events count against the memory limits of the change history and the
     watch queues.
     """
+    if isinstance(events, deletions.Deletions):
+        return sum(map(len, events.keys)) + len(events) * EVENT_BYTES
     total = 0
     for event in events:
         total += len(event.item.key) + len(event.item.value) + EVENT_BYTES

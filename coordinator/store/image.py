@@ -7,6 +7,7 @@ Invariants:
 - A chunk contains about `CHUNK_BYTES` of data, or a single larger item, so that encoding can pause between chunks.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -101,6 +102,10 @@ def _state(
     sessions: list[tuple[bytes, mvcc.Session]],
 ) -> mvcc.State:
     attached = sorted((mvcc.id_key(item.lease) + item.key, item.key) for item in items if item.lease)
+    attached_bytes: Counter[bytes] = Counter()
+    for item in items:
+        if item.lease:
+            attached_bytes[mvcc.id_key(item.lease)] += len(item.key) + len(item.value)
     return mvcc.State(
         revision=head.revision,
         compacted=head.compacted,
@@ -111,5 +116,6 @@ def _state(
         keys=tree.build((item.key, item) for item in items),
         leases=tree.build(leases),
         attached=tree.build(attached),
+        attached_bytes=tree.build(sorted(attached_bytes.items())),
         sessions=tree.build(sessions),
     )

@@ -13,13 +13,14 @@ Invariants:
 
 import bisect
 import operator
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from coordinator import limits
-from coordinator.store import commands, port, tree
+from coordinator.store import commands, deletions, port, tree
 
 
 class Lease(msgspec.Struct, frozen=True, array_like=True):
@@ -63,6 +64,8 @@ class State(msgspec.Struct, frozen=True):
     leases: tree.Tree[Lease] = tree.Tree()
     attached: tree.Tree[bytes] = tree.Tree()
     """An index of the keys that have a lease. Each entry maps the concatenation of lease id and key to that key."""
+    attached_bytes: tree.Tree[int] = tree.Tree()
+    """The size of each lease's keys and values, so that the end of a lease does not have to read them."""
     sessions: tree.Tree[Session] = tree.Tree()
 
 
@@ -72,7 +75,7 @@ class Applied(msgspec.Struct, frozen=True):
     """
 
     answer: port.TxnResult | int = 0
-    events: tuple[port.Event, ...] = ()
+    events: Sequence[port.Event] = ()
 
 
 class Rejected(msgspec.Struct, frozen=True):
@@ -133,6 +136,7 @@ class _Draft:
         self.revision = state.revision + 1
         self.keys = state.keys
         self.attached = state.attached
+        self.attached_bytes = state.attached_bytes
         self.size_bytes = state.size_bytes
         self.events: list[port.Event] = []
 
@@ -142,19 +146,24 @@ class _Draft:
         item = port.KeyValue(key, value, create, self.revision, version, lease)
         self.keys = self.keys.put(key, item)
         if lease or (old is not None and old.lease):
-            self._attach(key, 0 if old is None else old.lease, lease)
+            self._attach(item, old)
         self.size_bytes += len(value) + len(key) if old is None else len(value) - len(old.value)
         self.events.append(port.Event(item))
 
-    def delete(self, keys: Sequence[bytes]) -> list[port.KeyValue]:
-        """Delete the keys, which must be sorted, and return those that existed. The caller detaches them from their
-        leases.
-        """
-        self.keys, items = self.keys.remove_all(keys)
-        event, tombstone, revision = port.Event, port.KeyValue, self.revision
-        self.size_bytes -= sum([len(item.key) + len(item.value) for item in items])
-        self.events += [event(tombstone(item.key, b"", 0, revision, 0), True) for item in items]
-        return items
+    def delete(self, items: Sequence[port.KeyValue]) -> None:
+        """Delete existing items, which must be sorted by key."""
+        self.keys = self.keys.remove_all([item.key for item in items])
+        self.size_bytes -= sum(map(_size, items))
+        self.events += [deletions.event(item.key, self.revision) for item in items]
+        if leased := [item for item in items if item.lease]:
+            self.attached = self.attached.remove_all(
+                sorted([id_key(item.lease) + item.key for item in leased])
+            )
+            freed: Counter[int] = Counter()
+            for item in leased:
+                freed[item.lease] += _size(item)
+            for lease, size_bytes in freed.items():
+                self._add_attached_bytes(lease, -size_bytes)
 
     def perform(self, operation: commands.Operation) -> port.Response:
         match operation:
@@ -162,9 +171,8 @@ class _Draft:
                 self.put(operation.key, operation.value, operation.lease)
                 return port.PutDone()
             case commands.Delete(key, end):
-                items = self.delete(self.keys.keys_between(key, end) if end else (key,))
-                if leased := [id_key(item.lease) + item.key for item in items if item.lease]:
-                    self.attached, _keys = self.attached.remove_all(sorted(leased))
+                items, _more = select(self.keys, key, end, 0)
+                self.delete(items)
                 return port.Deleted(len(items))
             case commands.Range(key, end, limit):
                 return port.Ranged(*select(self.keys, key, end, limit))
@@ -175,16 +183,28 @@ class _Draft:
             revision=self.revision if self.events else self.state.revision,
             keys=self.keys,
             attached=self.attached,
+            attached_bytes=self.attached_bytes,
             size_bytes=self.size_bytes,
         )
 
-    def _attach(self, key: bytes, old: int, new: int) -> None:
-        if old == new:
-            return
-        if old:
-            self.attached = self.attached.remove(id_key(old) + key)
-        if new:
-            self.attached = self.attached.put(id_key(new) + key, key)
+    def _attach(self, item: port.KeyValue, old: port.KeyValue | None) -> None:
+        if old is not None and old.lease:
+            self._add_attached_bytes(old.lease, -_size(old))
+            if old.lease != item.lease:
+                self.attached = self.attached.remove(id_key(old.lease) + item.key)
+        if item.lease:
+            self._add_attached_bytes(item.lease, _size(item))
+            if old is None or old.lease != item.lease:
+                self.attached = self.attached.put(id_key(item.lease) + item.key, item.key)
+
+    def _add_attached_bytes(self, lease: int, size_bytes: int) -> None:
+        key, sizes = id_key(lease), self.attached_bytes
+        total = (sizes.get(key) or 0) + size_bytes
+        self.attached_bytes = sizes.put(key, total) if total else sizes.remove(key)
+
+
+def _size(item: port.KeyValue) -> int:
+    return len(item.key) + len(item.value)
 
 
 def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
@@ -353,14 +373,17 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
         return state, Rejected("lease_gone", "the lease does not exist or has expired")
     if isinstance(command, commands.LeaseExpire) and command.keepalives != lease.keepalives:
         return state, Rejected("lease_alive", "cannot expire the lease, because it has just been renewed")
-    draft = _Draft(state)
-    draft.attached, keys = state.attached.remove_all(
-        state.attached.keys_between(key, commands.prefix_end(key))
+    entries, keys = state.attached.between(key, commands.prefix_end(key))
+    after = msgspec.structs.replace(
+        state,
+        revision=state.revision + bool(keys),
+        size_bytes=state.size_bytes - (state.attached_bytes.get(key) or 0),
+        keys=state.keys.remove_all(keys),
+        leases=state.leases.remove(key),
+        attached=state.attached.remove_all(entries),
+        attached_bytes=state.attached_bytes.remove(key),
     )
-    deleted = draft.delete(keys)
-    assert len(deleted) == len(keys), "a deleted key must not remain attached to its lease"
-    after = msgspec.structs.replace(draft.finish(), leases=state.leases.remove(key))
-    return after, Applied(events=tuple(draft.events))
+    return after, Applied(events=deletions.events(keys, after.revision))
 
 
 def _compact(state: State, command: commands.Compact) -> tuple[State, Result]:

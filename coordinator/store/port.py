@@ -8,7 +8,7 @@ Invariants:
 - If the outcome of a write is unknown, the store raises `UnknownOutcomeError` instead of guessing.
 """
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from pathlib import Path
 from typing import Protocol, Self, runtime_checkable
 
@@ -98,7 +98,7 @@ class Batch(msgspec.Struct, frozen=True):
     """
 
     revision: int
-    events: tuple[Event, ...] = ()
+    events: Sequence[Event] = ()
     reset: Scan | None = None
     oldest: int = 0
 

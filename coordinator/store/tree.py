@@ -18,6 +18,9 @@ import msgspec
 V = TypeVar("V")
 
 FAN_OUT: Final = 32  # copying two tuples of 32 pointers costs about as much as one more level
+DEFERRED_KEYS: Final = (
+    16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
+)
 
 
 class _Leaf(msgspec.Struct, Generic[V], frozen=True):
@@ -31,10 +34,40 @@ class _Branch(msgspec.Struct, Generic[V], frozen=True):
     """
 
     bounds: tuple[bytes, ...]
-    children: tuple["_Leaf[V] | _Branch[V]", ...]
+    children: tuple["_Node[V]", ...]
 
 
-_Node = _Leaf[V] | _Branch[V]
+class _Pruned(Generic[V]):
+    """A branch of leaves without some of its keys. The leaves are copied on first use, so the cost of removing many
+    scattered keys is spread over later operations. No reader can see the removed keys.
+    """
+
+    __slots__ = ("_content", "size")
+
+    def __init__(self, source: "_Branch[V] | _Pruned[V]", removed: tuple[bytes, ...], size: int) -> None:
+        self._content: tuple[_Branch[V] | _Pruned[V], tuple[bytes, ...]] = source, removed
+        """One attribute, because a thread that writes a snapshot may read the node at the same time."""
+        self.size = size
+
+    @property
+    def bounds(self) -> tuple[bytes, ...]:
+        return self._resolve().bounds
+
+    @property
+    def children(self) -> tuple["_Node[V]", ...]:
+        return self._resolve().children
+
+    def _resolve(self) -> "_Branch[V] | _Pruned[V]":
+        source, removed = self._content
+        if not removed:
+            return source
+        branch = _remove_from_children(source, removed)
+        assert branch is not None, "a pruned branch is never empty"
+        self._content = branch, ()
+        return branch
+
+
+_Node = _Leaf[V] | _Branch[V] | _Pruned[V]
 
 
 class Tree(Generic[V]):
@@ -51,7 +84,7 @@ class Tree(Generic[V]):
 
     def get(self, key: bytes) -> V | None:
         node = self._root
-        while isinstance(node, _Branch):
+        while not isinstance(node, _Leaf):
             node = node.children[bisect_right(node.bounds, key)]
         position = bisect_left(node.keys, key)
         return node.values[position] if position < len(node.keys) and node.keys[position] == key else None
@@ -70,25 +103,28 @@ class Tree(Generic[V]):
             root = root.children[0]
         return Tree(root, self._size - 1)
 
-    def remove_all(self, keys: Sequence[bytes]) -> tuple["Tree[V]", list[V]]:
-        """Return a tree without the keys, which must be in ascending order, and the removed values in that order. Each
-        affected node is copied once, so this is far faster than removing the keys one by one.
+    def remove_all(self, keys: Sequence[bytes]) -> "Tree[V]":
+        """Return a tree without the keys, which must all exist and be in ascending order. This is far faster than
+        removing the keys one by one.
         """
-        removed: list[V] = []
-        root = _remove_all(self._root, tuple(keys), removed) if keys else self._root
+        if not keys:
+            return self
+        root = _remove_all(self._root, tuple(keys))
         while isinstance(root, _Branch) and len(root.children) == 1:
             root = root.children[0]
-        return (Tree(root, self._size - len(removed)) if removed else self), removed
+        return Tree(root, self._size - len(keys))
 
-    def keys_between(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the keys with start <= key < end, in order."""
+    def between(self, start: bytes, end: bytes) -> tuple[list[bytes], list[V]]:
+        """Return the keys with start <= key < end, in order, and their values."""
         keys: list[bytes] = []
+        values: list[V] = []
         for leaf, first in _leaves(self._root, start):
-            last = bisect_left(leaf.keys, end)
+            last = len(leaf.keys) if leaf.keys and leaf.keys[-1] < end else bisect_left(leaf.keys, end)
             keys += leaf.keys[first:last]
+            values += leaf.values[first:last]
             if last < len(leaf.keys):
                 break
-        return keys
+        return keys, values
 
     def pairs(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, V]]:
         """Yield the pairs with start <= key < end, in order. Without `end`, continue to the last key."""
@@ -133,11 +169,13 @@ def _count(node: _Node[V], start: bytes, end: bytes) -> int:
 
 
 def _size(node: _Node[V]) -> int:
-    return len(node.keys) if isinstance(node, _Leaf) else sum(map(_size, node.children))
+    if isinstance(node, _Leaf):
+        return len(node.keys)
+    return node.size if isinstance(node, _Pruned) else sum(map(_size, node.children))
 
 
 def _first(node: _Node[V]) -> bytes:
-    while isinstance(node, _Branch):
+    while not isinstance(node, _Leaf):
         node = node.children[0]
     return node.keys[0]
 
@@ -193,25 +231,29 @@ def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
     return _Branch((*node.bounds[:cut], *node.bounds[cut + 1 :]), children) if children else None
 
 
-def _remove_all(node: _Node[V], keys: tuple[bytes, ...], removed: list[V]) -> _Node[V] | None:
-    """Like `_remove` for several sorted keys, whose values are appended to `removed`."""
+def _remove_all(node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
+    """Like `_remove` for several sorted keys."""
     if isinstance(node, _Leaf):
-        if keys == node.keys:
-            removed += node.values
+        if len(keys) == len(node.keys):
             return None
         left, values = list(node.keys), list(node.values)
         for key in keys:
             position = bisect_left(left, key)
-            if position < len(left) and left[position] == key:
-                del left[position]
-                removed.append(values.pop(position))
-        return _Leaf(tuple(left), tuple(values)) if left else None
+            del left[position], values[position]
+        return _Leaf(tuple(left), tuple(values))
+    if len(keys) >= DEFERRED_KEYS and (isinstance(node, _Pruned) or isinstance(node.children[0], _Leaf)):
+        size = _size(node) - len(keys)
+        return _Pruned(node, keys, size) if size else None
+    return _remove_from_children(node, keys)
+
+
+def _remove_from_children(node: _Branch[V] | _Pruned[V], keys: tuple[bytes, ...]) -> _Branch[V] | None:
     bounds, children = list(node.bounds), list(node.children)
     start = 0
     while start < len(keys):
         position = bisect_right(bounds, keys[start])
         end = bisect_left(keys, bounds[position], start) if position < len(bounds) else len(keys)
-        if (child := _remove_all(children[position], keys[start:end], removed)) is not None:
+        if (child := _remove_all(children[position], keys[start:end])) is not None:
             children[position] = child
         elif bounds:
             del children[position], bounds[max(position - 1, 0)]

@@ -16,6 +16,7 @@ Invariants:
 - Between two resets, a watcher receives every change.
 """
 
+import itertools
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +25,7 @@ from typing import Final
 import msgspec
 
 from coordinator import limits
-from coordinator.store import commands, history, mvcc, port, tree
+from coordinator.store import commands, deletions, history, mvcc, port, tree
 
 FEW_EVENTS: Final = 256  # for a larger change, it is faster to search its keys for each watched prefix
 
@@ -39,7 +40,9 @@ class Watcher:
         self.revision = max(from_revision - 1, 0)
         """The revision up to which all changes have been delivered."""
         self._from_revision = from_revision
-        self._events: list[port.Event] = []
+        self._changes: list[history.Events] = []
+        self._count = 0
+        """The number of events in the queue."""
         self._size_bytes = 0
         self._behind = 0
         """The first revision that did not fit into the queue, or 0. The changes from that revision on are read from
@@ -49,14 +52,14 @@ class Watcher:
 
     @property
     def has_pending(self) -> bool:
-        return self._reset or bool(self._events)
+        return self._reset or bool(self._changes)
 
     def overflow(self) -> None:
         """Give up on delivering individual changes. The watcher's next batch will be a reset, which contains all
         current keys of its prefix.
         """
-        self._events.clear()
-        self._size_bytes = self._behind = 0
+        self._changes.clear()
+        self._count = self._size_bytes = self._behind = 0
         self._reset = True
 
     def offer(self, events: Sequence[port.Event], size_bytes: int = 0) -> bool:
@@ -64,10 +67,11 @@ class Watcher:
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
         size_bytes = size_bytes or history.size(events)
-        if self._events and self._is_full(len(events), size_bytes):
+        if self._changes and self._is_full(len(events), size_bytes):
             self._behind = events[0].item.mod_revision
             return False
-        self._events.extend(events)
+        self._changes.append(events)
+        self._count += len(events)
         self._size_bytes += size_bytes
         return True
 
@@ -83,7 +87,9 @@ class Watcher:
                 ScanQuery(self.prefix, between=(self.prefix, self.prefix + b"\0") if self.exact else None),
             )
             return port.Batch(state.revision, reset=result, oldest=past.oldest_complete)
-        events, self._events, self._size_bytes = tuple(self._events), [], 0
+        changes, self._changes, self._count, self._size_bytes = self._changes, [], 0, 0
+        is_deferred = len(changes) == 1 and isinstance(changes[0], deletions.Deletions)
+        events = changes[0] if is_deferred else tuple(itertools.chain.from_iterable(changes))
         reached = self._behind - 1 if self._behind else state.revision
         self.revision = max(self.revision, reached)
         if self._behind:
@@ -100,14 +106,12 @@ class Watcher:
             self.overflow()
             return
         for events in changes:
-            if not self.offer(
-                [event for event in events if event.item.key == self.prefix] if self.exact else events
-            ):
+            if not self.offer(deletions.select(events, self.prefix, exact=True) if self.exact else events):
                 return
 
     def _is_full(self, count: int, size_bytes: int) -> bool:
         return (
-            len(self._events) + count > limits.STORE_WATCH_EVENTS
+            self._count + count > limits.STORE_WATCH_EVENTS
             or self._size_bytes + size_bytes > limits.STORE_WATCH_BYTES
         )
 
@@ -154,7 +158,7 @@ class WatchHub:
                 if not self._lengths[length]:
                     del self._lengths[length]
 
-    def publish(self, state: mvcc.State, events: tuple[port.Event, ...], now: float = 0.0) -> list[Watcher]:
+    def publish(self, state: mvcc.State, events: history.Events, now: float = 0.0) -> list[Watcher]:
         """Deliver one command's changes, and return the watchers to wake. `now` is the monotonic time in seconds."""
         total_bytes = history.size(events)
         self.history.add(state, events, now, total_bytes)
@@ -167,13 +171,14 @@ class WatchHub:
             woken += watchers
         return woken
 
-    def _match(
-        self, events: tuple[port.Event, ...]
-    ) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
+    def _match(self, events: history.Events) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
         """Yield the watchers of each changed key or prefix, with their events."""
         if len(events) > max(FEW_EVENTS, len(self._by_prefix) + len(self._by_key)):
+            if isinstance(events, deletions.Deletions):
+                yield from self._match_sorted(events, events.keys)
+                return
             keys = [event.item.key for event in events]
-            if keys == sorted(keys):  # as for the end of a lease, and for the deletion of a prefix
+            if keys == sorted(keys):  # as for the deletion of a prefix
                 yield from self._match_sorted(events, keys)
                 return
         by_prefix: dict[bytes, list[port.Event]] = {}
@@ -191,7 +196,7 @@ class WatchHub:
             yield self._by_key[key], changes
 
     def _match_sorted(
-        self, events: tuple[port.Event, ...], keys: list[bytes]
+        self, events: history.Events, keys: Sequence[bytes]
     ) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
         for index in (self._by_prefix, self._by_key):
             for prefix, watchers in index.items():

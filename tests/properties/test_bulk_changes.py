@@ -17,11 +17,10 @@ def test_a_tree_stays_a_sorted_map_after_removing_many_keys(seed: int, size: int
     for share in (0.02, 1.0, 0.5, 1.0):
         start, end = sorted(draw.choices(range(-1000, 4000), k=2))
         keys = [key for key in universe[max(start, 0) : max(end, 0)] if draw.random() < share]
-        current, removed = current.remove_all(keys)
-        assert removed == [model.pop(key) for key in keys if key in model]
+        current = current.remove_all([model.pop(key) for key in keys if key in model])
         for key in draw.sample(universe, 20):
             current, model[key] = current.put(key, key), key
-        assert current.keys_between(b"", b"\xff") == sorted(model)
+        assert current.between(b"", b"\xff") == (sorted(model), sorted(model))
         assert len(current) == len(model)
         assert all(current.get(key) == key for key in model)
 

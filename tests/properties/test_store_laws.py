@@ -72,7 +72,11 @@ def replay(state: mvcc.State, log: list[commands.Command | None]) -> tuple[mvcc.
 
 
 def snapshot(state: mvcc.State) -> list[bytes]:
-    return [*image.encode(state), b"%d" % state.size_bytes, repr(list(state.attached.pairs())).encode()]
+    return [
+        *image.encode(state),
+        b"%d" % state.size_bytes,
+        repr([*state.attached.pairs(), *state.attached_bytes.pairs()]).encode(),
+    ]
 
 
 @given(COMMANDS)

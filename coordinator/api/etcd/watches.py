@@ -260,13 +260,12 @@ class _Watches:
                 return False  # and `covered_revision` never rises over what is missing
             followed.sending = False
             return True
-        events = [event for event in batch.events if followed.span.has(event.item.key)]
-        if events:
-            followed.quiet_since = events[-1].item.mod_revision + 1
         changes: list[Change] = []
-        for count, event in enumerate(events, 1):
-            if excluding_filter(event) not in followed.request.filters:
-                changes.append(await self._with_previous_value(followed, event))
+        for count, event in enumerate(batch.events, 1):
+            if followed.span.has(event.item.key):
+                followed.quiet_since = event.item.mod_revision + 1
+                if excluding_filter(event) not in followed.request.filters:
+                    changes.append(await self._with_previous_value(followed, event))
             if not count % limits.KV_EVENTS_PER_TURN:
                 await anyio.sleep(limits.KV_TURN_PAUSE_S)
         for part in split_events(changes):

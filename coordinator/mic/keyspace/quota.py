@@ -5,6 +5,7 @@ Stored and pending data together never exceed the quota. The configuration does 
 """
 
 import operator
+from collections.abc import Iterable
 
 import anyio
 
@@ -100,7 +101,7 @@ class Usage:
         finally:
             watch.close()
 
-    def _count(self, events: tuple[port.Event, ...]) -> None:
+    def _count(self, events: Iterable[port.Event]) -> None:
         for event in events:
             key = event.item.key
             old, new = self._sizes.pop(key, 0), 0 if event.deleted else _size(key, event.item.value)
