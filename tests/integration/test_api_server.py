@@ -1,6 +1,7 @@
 """The HTTP side over real sockets: what is forwarded, what comes back, and every way in which a request can be off."""
 
 import contextlib
+import types
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -15,7 +16,8 @@ from coordinator.api.http import connections, server
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, views
 from coordinator.host import clock, metrics
-from tests.support import fake_mic
+from coordinator.runtime.roles import ws
+from tests.support import conditions, fake_mic
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -391,6 +393,45 @@ async def test_long_polls_have_their_own_connections_and_one_token_leaves_room_f
             )
             await mic.until(27)
             tasks.cancel_scope.cancel()
+
+
+async def test_a_watch_may_be_retried_while_the_coordinator_is_older_or_not_yet_connected() -> None:
+    mic, statuses, path = Waiting(), [], "/api/admin/v1/kv/watch?key=a&wait=20s"
+    async with serving(mic) as client, anyio.create_task_group() as tasks:
+        for _ in range(mic.may_wait):
+            tasks.start_soon(get_status, client, path, [])
+        await mic.until(mic.may_wait)
+        await get_status(client, path, statuses)
+        tasks.cancel_scope.cancel()
+    assert statuses == [429]
+
+
+async def test_a_web_role_reports_that_its_long_polls_are_near_their_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(ws, "LONG_POLL_CHECK_S", 0.01)
+    mic, meters, web_role, reports = Waiting(), metrics.Metrics(), ws.WsRole(), []
+    app = server.application(mic, clock.SystemClock(), clock.SystemRandom(), meters)
+    runner = web_role._runner = await server.serve(app, "127.0.0.1", 0, None)
+    web_role._context = types.SimpleNamespace(changed=lambda: reports.append(web_role.report().code))
+    try:
+        async with (
+            aiohttp.ClientSession(f"http://127.0.0.1:{runner.addresses[0][1]}") as client,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(web_role._check_long_polls)
+            for count in range(1, 25):
+                assert not app[server.FORWARDER].warning()
+                tasks.start_soon(get_status, client, f"{CFG}/rollouts/ro-7?wait=20s", [])
+                await mic.until(count)
+            await conditions.eventually(lambda: reports == ["near_limit"])
+            expected = {b"tiercast_http_long_polls 24.0", b"tiercast_http_long_polls_limit 32.0"}
+            assert expected <= set(meters.text().splitlines())
+            mic.go.set()
+            await conditions.eventually(lambda: reports == ["near_limit", ""])
+            tasks.cancel_scope.cancel()
+    finally:
+        await runner.cleanup()
 
 
 async def test_a_client_that_hangs_up_does_not_go_on_waiting() -> None:

@@ -149,11 +149,13 @@ class Forwarder:
     def _check_room(self, route: routes.Route, token: str) -> None:
         """Raise an error unless the token may start another long poll. The more long polls a token has, the more room it
         must leave for others. A watch gets an error that clients do not retry, because its events would be late.
+        The exception is a limit that will rise, once the web role has connected or the coordinator has been upgraded.
         """
         free, own = self.capacity - self.waiting, self._by_token[token]
         if free > 0 and (own < SHARE * free or self.capacity <= limits.ASKS_WAITING):
             return
-        kind = errors.NoSpaceError if route.verb is base.Verb.KV_WATCH else errors.BusyError
+        is_final = route.verb is base.Verb.KV_WATCH and self._upstream.may_wait > limits.ASKS_WAITING
+        kind = errors.NoSpaceError if is_final else errors.BusyError
         raise kind(
             f"too many long-polling requests at this web role: {self.waiting}, of which {own} have this token (limit {self.capacity})",
             hint="send the request without waiting, or use another web role",

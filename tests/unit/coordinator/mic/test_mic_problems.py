@@ -309,6 +309,14 @@ async def test_the_expiring_certificate_of_a_healthy_web_role_reaches_the_list()
     assert await listed(chain) == {"certificate/c1/ws1": "warning"}
 
 
+async def test_a_healthy_web_role_that_is_close_to_its_limit_reaches_the_list():
+    chain, detail = await quiet_chain(), "its long polls are close to their limit"
+    web = messages.RoleAck("ws1", messages.Level.READY, messages.Outcome.OK, "near_limit", detail, "healthy")
+    assert acks._has_problem(web)
+    report(chain, "c1", code=web.code, detail=f"ws1: {detail}", roles=(web,))
+    assert await listed(chain) == {"role/c1/ws1": "warning"}
+
+
 async def reverted_chain():
     chain = await branches.Chain().open()
     back_up(chain)
