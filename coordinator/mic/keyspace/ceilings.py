@@ -4,8 +4,11 @@ Invariant: whether an account may hold one more depends only on what that accoun
 """
 
 import contextlib
-from collections import Counter
-from collections.abc import Iterator
+import math
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Iterator, Sized
+
+import anyio
 
 from coordinator import errors, limits
 from coordinator.mic.state import keys, records
@@ -14,6 +17,7 @@ from coordinator.store import port
 RESPONSES_PER_S = 5_000  # more than a web role can send
 RESPONSE_BYTES_PER_S = 32 * 1024 * 1024
 RESPONSE_BURST_S = 0.05
+RESPONSE_TICK_S = 0.001  # the resolution of the event loop's timers
 
 
 class Ceiling:
@@ -96,18 +100,49 @@ def _lease_id(record: port.KeyValue) -> int:
 
 
 class ResponsePace:
-    """Spreads one account's responses to long polls over time. If a change wakes thousands of its watches, the
-    coordinator keeps serving others, and the responses do not overflow the connection to the web role.
+    """Spreads one account's responses to watches over time, in the order of their arrival. If a change wakes thousands
+    of them, the coordinator keeps serving others, and the responses do not overflow the connection to the web role.
+
+    Only a response whose turn comes is charged, so watches that give up and start again delay nobody.
     """
 
     def __init__(self) -> None:
-        self._busy_until: dict[str, float] = {}
+        self._busy_until: dict[str, float] = defaultdict(lambda: -math.inf)
+        self._queues: dict[str, OrderedDict[anyio.Event, float]] = defaultdict(OrderedDict)
+        """The waiting responses of each account, with the time that each of them takes."""
 
-    def reserve(self, account: str, size_bytes: int, now: float, cost: float = 1.0) -> float:
-        """Return how many seconds a response of this size must wait. `cost` is its work relative to a long poll's."""
-        start = max(self._busy_until.get(account, now), now)
-        self._busy_until[account] = start + cost * (1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S)
-        return max(0.0, start - now - RESPONSE_BURST_S)
+    async def take_turn(self, account: str, size_bytes: int, cost: float = 1.0) -> None:
+        """Wait until a response of this size may be sent. `cost` is its work relative to a long poll's."""
+        queue, turn = self._queues[account], anyio.Event()
+        queue[turn] = cost * (1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S)
+        try:
+            if len(queue) > 1:
+                await turn.wait()  # until it is released, or is the first and must keep the time for all
+            while turn in queue:
+                delay_s = self._release_due(account, anyio.current_time())
+                if turn in queue:
+                    await anyio.sleep(max(delay_s, RESPONSE_TICK_S))
+        finally:
+            queue.pop(turn, None)
+            if queue:
+                next(iter(queue)).set()
+
+    def _release_due(self, account: str, now: float) -> float:
+        """Release the responses whose turn has come, and return the time until the next turn."""
+        queue = self._queues[account]
+        while (delay_s := self._busy_until[account] - now - RESPONSE_BURST_S) <= 0 and queue:
+            turn, duration_s = queue.popitem(last=False)
+            self._busy_until[account] = max(self._busy_until[account], now) + duration_s
+            turn.set()
+        return delay_s
+
+
+class EtcdPortTotals:
+    """What all clients of the etcd port hold together. The port's listener fills in `resources`."""
+
+    def __init__(self) -> None:
+        self.resources: dict[str, tuple[Sized, int]] = {}
+        """For each plural noun, the live collection and the size at which the port begins to refuse clients."""
 
 
 class Ceilings:

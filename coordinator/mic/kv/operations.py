@@ -217,7 +217,10 @@ class Feed:
         self._space.ceilings.watches.acquire(access.holder)
 
     async def next(self, wait_s: float = WAIT_S) -> kv_types.Watched:
-        """Return the next changes, or only the current revision if there are none within `wait_s` seconds."""
+        """Return the next changes, or only the current revision if there are none within `wait_s` seconds. If the
+        account's other responses leave no turn within `WAIT_S`, return no changes and the revision before them.
+        """
+        deadline = anyio.current_time() + WAIT_S
         key_watch = self._watch = self._watch or await self._open()
         events: Sequence[port.Event] = ()
         revision = 0
@@ -233,9 +236,11 @@ class Feed:
             self._next_revision = max(self._next_revision, key_watch.revision + 1)
             return kv_types.Watched(revision=self._next_revision - 1)
         size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
-        pace = self._space.ceilings.responses
-        if delay_s := pace.reserve(self._access.holder, size_bytes, anyio.current_time(), self._cost):
-            await anyio.sleep(delay_s)
+        with anyio.CancelScope(deadline=deadline) as waiting:
+            await self._space.ceilings.responses.take_turn(self._access.holder, size_bytes, self._cost)
+        if waiting.cancelled_caught:
+            self.pause()
+            return kv_types.Watched(revision=self._next_revision - 1)
         response = await _watch_response(events, revision, self._encoding)
         self._next_revision = response.revision + 1
         if response.revision < revision:

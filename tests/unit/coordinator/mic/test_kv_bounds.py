@@ -12,10 +12,11 @@ from coordinator.apitypes import base, digests, kv
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.keyspace import ceilings, request_records
+from coordinator.mic.kv import operations
 from coordinator.mic.problems import of_system
 from coordinator.mic.state import keys
 from coordinator.store import commands
-from tests.support import builders, conditions, people_world
+from tests.support import builders, conditions, people_world, resource_metrics
 
 pytestmark = pytest.mark.anyio
 V = base.Verb
@@ -178,6 +179,60 @@ async def test_an_account_at_its_limit_of_watches_gets_an_error_and_a_problem_an
         assert not counts
 
 
+async def test_the_metrics_show_the_largest_holder_of_each_resource_and_the_limits() -> None:
+    async with system() as (world, served):
+        await world.add(served, "ann", "operator")
+        ann = await world.narrowed(served, "ann", "kv:/kv/app/:rw")
+        for token in ("", ann, ann):
+            await world.good(served, V.KV_GRANT, K.Grant(ttl_s=60.0), token)
+        for number in range(3):
+            await world.good(served, V.KV_PUT, K.Put(key="app/a", request=f"r{number}"), ann)
+        async with anyio.create_task_group() as watches:
+            watches.start_soon(world.good, served, V.KV_WATCH, K.Watch(key="app/b", wait_s=20.0), ann)
+            await conditions.eventually(lambda: served.ctx.kv.ceilings.watches.by_account.total() == 1)
+            usage = await resource_metrics.read(world, served, "account_usage")
+            watches.cancel_scope.cancel()
+        assert usage == {
+            "watches": 1,
+            "leases": 2,
+            "idempotency_records": 3,
+            "waiting_requests": 0,
+            "etcd_streams": 0,
+        }
+        assert await resource_metrics.read(world, served, "account_limit") == {
+            "watches": limits.KV_WATCHES,
+            "leases": limits.KV_LEASES,
+            "idempotency_records": limits.KV_REPEATABLE,
+            "waiting_requests": limits.WAITING_REQUESTS,
+            "etcd_streams": limits.KV_ETCD_ACCOUNT_STREAMS,
+        }
+
+
+async def test_waiting_requests_are_limited_per_account(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WAITING_REQUESTS", 2)
+    async with system() as (world, served):
+        await world.add(served, "ann", "operator")
+        ann, counts = await world.narrowed(served, "ann"), served.ctx.kv.ceilings.waits.by_account
+        index = (await world.good(served, V.STATUS, base.Status()))["index"]
+        waiting = base.Status(index=index, wait_s=20.0)
+
+        async def keep_waiting() -> None:
+            while True:
+                current = (await world.good(served, V.STATUS, base.Status(), ann))["index"]
+                await world.good(served, V.STATUS, base.Status(index=current, wait_s=20.0), ann)
+
+        async with anyio.create_task_group() as waits:
+            for _ in range(2):
+                waits.start_soon(keep_waiting)
+            await conditions.eventually(lambda: counts.total() == 2)
+            assert await world.refused(served, V.STATUS, waiting, ann) == "busy"
+            assert "store/waiting-requests" in {one.id for one in of_system.find_problems(served.ctx, None)}
+            await world.good(served, V.STATUS, base.Status(), ann)
+            await world.good(served, V.STATUS, base.Status(index=index, wait_s=0.01))
+            waits.cancel_scope.cancel()
+        assert not counts
+
+
 async def test_leases_are_limited_per_account_and_an_expired_lease_makes_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -218,11 +273,37 @@ async def test_a_large_lease_ends_at_one_revision_for_watches_and_the_quota(
         assert len((await world.store.scan(b"/kv/")).items) == 300
 
 
-def test_only_the_responses_of_a_busy_account_are_delayed() -> None:
-    pace = ceilings.ResponsePace()
-    delays = [pace.reserve("ann", 100, 0.0) for _ in range(10_000)]
-    assert delays[100] == 0 < delays[1000] < delays[-1]
-    assert pace.reserve("bea", 100, 0.0) == pace.reserve("ann", 100, 5.0) == 0
+async def test_only_the_responses_of_a_busy_account_are_delayed_and_abandoned_ones_cost_nothing() -> None:
+    pace, order, an_hour = ceilings.ResponsePace(), [], 3600 * ceilings.RESPONSE_BYTES_PER_S
+
+    async def respond(account: str, size_bytes: int) -> None:
+        await pace.take_turn(account, size_bytes)
+        order.append((account, size_bytes))
+
+    await pace.take_turn("ann", ceilings.RESPONSE_BYTES_PER_S // 2)
+    with anyio.CancelScope() as abandoned:
+        abandoned.cancel()
+        await respond("ann", an_hour)
+    with anyio.fail_after(30):
+        async with anyio.create_task_group() as tasks:
+            for account, size_bytes in (("ann", 2), ("ann", 1), ("bea", 3)):
+                tasks.start_soon(respond, account, size_bytes)
+    assert order == [("bea", 3), ("ann", 2), ("ann", 1)]
+
+
+async def test_a_watch_without_a_turn_responds_in_time_and_skips_no_change(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(operations, "WAIT_S", 0.05)
+    monkeypatch.setattr(ceilings, "RESPONSES_PER_S", 1 / 3600)
+    async with system() as (world, served):
+        revision = (await world.good(served, V.KV_PUT, K.Put(key="a")))["revision"]
+        request = K.Watch(key="a", revision=revision, wait_s=5.0)
+        assert len((await world.good(served, V.KV_WATCH, request))["events"]) == 1
+        with anyio.fail_after(30):
+            postponed = await world.good(served, V.KV_WATCH, request)
+        assert postponed["revision"] == revision - 1
+        assert not postponed.get("events")
 
 
 async def test_many_keys_read_at_once_are_many_requests(monkeypatch: pytest.MonkeyPatch) -> None:
