@@ -1,5 +1,6 @@
 """What etcd's API may cost and how long a right lasts in it: streams outlive no right, and no answer is larger than a client takes."""
 
+import contextlib
 import pathlib
 import subprocess
 
@@ -12,9 +13,12 @@ from bench import ports
 from coordinator import limits, names
 from coordinator.api.etcd import listener, service, watches
 from coordinator.domains import accounts, scopes
+from coordinator.mic.keyspace import ceilings
+from coordinator.mic.problems import of_system
 from coordinator.store import commands, port
 from coordinator.trust import authority, certificates, tokens
 from tests.integration import test_etcd_api as shops
+from tests.support import conditions, resource_metrics
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
@@ -72,6 +76,52 @@ async def test_a_watch_ends_with_the_right_to_it(
         finally:
             watch.kill()
             await anyio.to_thread.run_sync(watch.wait)
+
+
+async def test_an_account_at_its_limit_of_streams_is_refused_and_a_full_port_opens_problems(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "KV_ETCD_ACCOUNT_STREAMS", 1)
+    monkeypatch.setattr(limits, "KV_ETCD_STREAMS", 4)
+    async with shops.opened(tmp_path) as shop, contextlib.AsyncExitStack() as stack:
+        ctx, users = (
+            shop.mic.ctx,
+            [known(shop, name, accounts.Rank.OPERATOR)[0] for name in ("ann", "bea", "cy")],
+        )
+        lease = (await shop.good("lease", "grant", "600")).split()[1]
+
+        async def start_watch(user: str) -> None:
+            words, environment = shop.command("watch", "app/", user=user)
+            count = ctx.kv.ceilings.watches.by_account.total()
+            process = await stack.enter_async_context(await anyio.open_process(words, env=environment))
+            stack.callback(process.kill)
+            await conditions.eventually(lambda: ctx.kv.ceilings.watches.by_account.total() > count)
+
+        def problem_ids() -> set[str]:
+            return {problem.id for problem in of_system.find_problems(ctx, None)}
+
+        await start_watch(users[0])
+        code, _out, error = await shop.etcdctl("lease", "keep-alive", "--once", lease, user=users[0])
+        assert (code != 0, "too many requests" in error) == (True, True), error
+        await shop.good("lease", "keep-alive", "--once", lease)
+        assert problem_ids() & {"store/etcd-streams", "store/etcd-port-calls"} == {"store/etcd-streams"}
+        for user in users[1:]:
+            await start_watch(user)
+        assert "store/etcd-port-calls" in problem_ids()
+        assert "store/etcd-port-connections" not in problem_ids()
+        totals = ctx.component(ceilings.EtcdPortTotals).resources
+        held, limit = totals["connections"]
+        await conditions.eventually(lambda: len(held) == 3)
+        assert await resource_metrics.read(shop.world, shop.mic, "etcd_port_usage") == {
+            "connections": 3,
+            "calls": 3,
+        }
+        assert await resource_metrics.read(shop.world, shop.mic, "etcd_port_limit") == {
+            "connections": limit,
+            "calls": 3,
+        }
+        totals["connections"] = held, 3
+        assert "store/etcd-port-connections" in problem_ids()
 
 
 async def test_what_would_answer_too_much_is_not_begun(

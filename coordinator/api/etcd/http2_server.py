@@ -42,6 +42,11 @@ Authorize = Callable[[Any], Awaitable[None]]
 """A function that takes a call, and raises an error unless the caller may make it."""
 
 
+def unreserved_calls() -> int:
+    """Return the number of calls above which a port accepts further ones only from connections that have few."""
+    return limits.KV_ETCD_STREAMS - limits.KV_ETCD_STREAMS // 4
+
+
 class Server:
     """The HTTP/2 server of one port, which keeps track of its open connections and running calls."""
 
@@ -215,15 +220,11 @@ class Connection(asyncio.Protocol):
 
     def opened(self, stream: http2.Stream) -> None:
         server, self._was_used = self.server, True
-        call, own, free = (
-            server.begin(self, stream),
-            len(self._calls),
-            limits.KV_ETCD_STREAMS - len(server.calls),
-        )
-        is_reserved = own >= FEW_CALLS and free <= limits.KV_ETCD_STREAMS // 4
+        call, own, total = server.begin(self, stream), len(self._calls), len(server.calls)
+        is_full = total >= (unreserved_calls() if own >= FEW_CALLS else limits.KV_ETCD_STREAMS)
         if server.is_closing:
             call.reject(errors.NoCoordinatorError("the etcd port is closing"))
-        elif free <= 0 or is_reserved or own >= 2 * limits.KV_ETCD_CONNECTION_STREAMS:  # with cancelled calls
+        elif is_full or own >= 2 * limits.KV_ETCD_CONNECTION_STREAMS:  # with cancelled calls
             call.reject(errors.BusyError("too many concurrent calls"))
         else:
             self._calls[stream.number] = call

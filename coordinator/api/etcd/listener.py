@@ -32,6 +32,7 @@ from coordinator.api.http import server as http_server
 from coordinator.apitypes import base
 from coordinator.host import descriptors
 from coordinator.mic import service as mic_service
+from coordinator.mic.keyspace import ceilings
 from coordinator.support import redaction, tcp
 from coordinator.trust import tls
 
@@ -161,3 +162,7 @@ class Listener(Port):
         methods = service.Service(served, certificates=certificates)
         gateway = json_gateway.Gateway(methods, ROWS)
         super().__init__(methods.grpc_methods(ROWS), gateway.serve, certificates=certificates)
+        served.ctx.component(ceilings.EtcdPortTotals).resources = {
+            "connections": (self.http2.client_connections, self.http2.client_connections.limit),
+            "calls": (self.http2.calls, http2_server.unreserved_calls()),
+        }

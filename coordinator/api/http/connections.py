@@ -126,6 +126,11 @@ class ClientConnections:
     def __len__(self) -> int:
         return len(self._all)
 
+    @property
+    def limit(self) -> int:
+        """The maximum number of connections, apart from those for long polls."""
+        return self._limit
+
     def try_add(self, guest: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
         while len(self._all) - min(len(self._polling), self._long_polls) >= self._limit:

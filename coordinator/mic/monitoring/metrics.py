@@ -12,6 +12,7 @@ from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
+from coordinator.mic.keyspace import ceilings
 from coordinator.mic.kv import streams
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
@@ -342,3 +343,10 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
         yield _values("account_limit", "How much of a resource each account may hold", "resource", allowed)
         yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
         yield _value("kv_quota_bytes", "Quota for the users' keys and values", ctx.kv.usage.quota_bytes)
+    if totals := ctx.component(ceilings.EtcdPortTotals).resources:
+        used = {noun: len(held) for noun, (held, _limit) in totals.items()}
+        allowed = {noun: limit for noun, (_held, limit) in totals.items()}
+        yield _values("etcd_port_usage", "What all clients of the etcd port hold", "resource", used)
+        yield _values(
+            "etcd_port_limit", "The usage at which the etcd port refuses clients", "resource", allowed
+        )

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import reverts
-from coordinator.mic.keyspace import transactions
+from coordinator.mic.keyspace import ceilings, transactions
 from coordinator.mic.problems import deferrals, of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
@@ -121,6 +121,14 @@ def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, st
             yield noun.replace(" ", "-"), problems.WARNING, summary, cause, "tiercast admin token list"
 
 
+def _etcd_port_problems(totals: ceilings.EtcdPortTotals) -> Iterator[tuple[str, str, str, str, str]]:
+    for noun, (held, limit) in totals.resources.items():
+        if len(held) > QUOTA_RATIO * limit:
+            summary = f"the etcd port is close to its limit of {noun}"
+            cause = f"its clients together have more than {QUOTA_RATIO:.0%} of {limit} {noun}"
+            yield f"etcd-port-{noun}", problems.WARNING, summary, cause, "tiercast admin token list"
+
+
 def _of_store(
     ctx: context.RequestContext, store: port.StoreStatus | None
 ) -> Iterator[tuple[str, str, str, str, str]]:
@@ -141,6 +149,7 @@ def _of_store(
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
     if ctx.kv is not None:
         yield from _quota_problems(ctx.kv)
+    yield from _etcd_port_problems(ctx.component(ceilings.EtcdPortTotals))
     if store is None:
         return
     yield from _of_database(ctx, store)
