@@ -419,7 +419,7 @@ async def test_a_web_role_reports_that_its_long_polls_are_near_their_limit(
             aiohttp.ClientSession(f"http://127.0.0.1:{runner.addresses[0][1]}") as client,
             anyio.create_task_group() as tasks,
         ):
-            tasks.start_soon(web_role._check_long_polls)
+            tasks.start_soon(web_role._monitor_long_poll_load)
             for count in range(1, 25):
                 assert not app[server.FORWARDER].warning()
                 tasks.start_soon(get_status, client, f"{CFG}/rollouts/ro-7?wait=20s", [])
