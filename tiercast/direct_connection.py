@@ -55,6 +55,8 @@ class Connection:
     def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
         self.url = url
         self.opened_at = self._received_at = time.monotonic()
+        self._progressed_at = -math.inf
+        """When a part of a large frame last arrived at either end."""
         self.failure: str = ""
         self._socket = connected
         self._process = ownership.current_process()
@@ -88,14 +90,24 @@ class Connection:
         self._with_lock(self._register, exchange, frames.Request(exchange.number, *request))
         return exchange
 
-    async def receive(self, exchange: Exchange, timeout_s: float = math.inf) -> frames.Response:
-        """Return the next response to a request. Raises `OSError` if the connection fails or the time is up."""
+    async def receive(
+        self, exchange: Exchange, timeout_s: float = math.inf, *, extend: bool = False
+    ) -> frames.Response:
+        """Return the next response to a request. Raises `OSError` if the connection fails or the time is up.
+
+        With `extend`, the time starts again whenever a part of a large frame arrives, so a slow line is no failure.
+        """
         if exchange.is_stream and ownership.is_foreign(
             self._socket
         ):  # the program has run since the last response
             raise ConnectionError(self.failure or "the connection belongs to another process")
-        if not exchange.responses and not self.failure:
-            await self._wait(exchange, timeout_s)
+        left_s = timeout_s
+        while not exchange.responses and not self.failure:
+            await self._wait(exchange, left_s)
+            if exchange.responses or not extend:
+                break
+            if (left_s := self._progressed_at + timeout_s - time.monotonic()) <= 0:
+                break
         if not exchange.responses:
             raise ConnectionError(self.failure) if self.failure else TimeoutError("timed out")
         response = exchange.responses.popleft()
@@ -199,7 +211,11 @@ class Connection:
             while (frame := self._parser.take()) is not None:
                 if isinstance(frame, frames.Response):
                     self._deliver(frame)
-            if len(self._exchanges) == 1 and not self._parser and len(data) < _RECORD_BYTES:
+                elif frame.is_receipt:
+                    self._progressed_at = self._received_at
+            if self._parser:
+                self._progressed_at = self._received_at
+            elif len(self._exchanges) == 1 and len(data) < _RECORD_BYTES:
                 break  # probably nothing follows, and the next wait would report it
         self._write()
 

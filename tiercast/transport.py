@@ -147,7 +147,7 @@ class Transport:
                 return None
             exchange = connection.start(request)
             try:
-                response = await connection.receive(exchange, timeout_s)
+                response = await connection.receive(exchange, timeout_s, extend=True)
             except OSError as error:
                 raise errors.UnknownOutcomeError(
                     f"{connection.url} received the request but did not respond "
@@ -169,24 +169,27 @@ class Transport:
         request = None if self.channel is None or ask.skip else direct_requests.translate(ask)
         if request is None:
             return await self.attempt(ask)
-        deadline = time.monotonic() + ask.timeout_s
+        sent_at = time.monotonic()
         try:
             answer = await self.call_directly(request, ask.timeout_s)
         except errors.UnknownOutcomeError as lost:
             if call is not None:
                 call.mark_repeated()
             try:
-                return await self._repeat_over_https(ask, deadline)
+                return await self._repeat_over_https(ask, lost, sent_at)
             except errors.TiercastError as error:
                 if ask.method == "GET":
                     raise
                 raise lost from error
         return answer or await self.attempt(ask)
 
-    async def _repeat_over_https(self, ask: api_client.Ask, deadline: float) -> api_client.Answer:
-        if (left_s := deadline - time.monotonic()) <= 0:
+    async def _repeat_over_https(
+        self, ask: api_client.Ask, lost: errors.UnknownOutcomeError, sent_at: float
+    ) -> api_client.Answer:
+        """Repeat a request whose connection has failed. A request that has timed out has used up its attempt."""
+        if isinstance(lost.__cause__, TimeoutError) or time.monotonic() - sent_at > REPEATABLE_S:
             raise errors.UnreachableError(f"no answer from {self.place}: timed out")
-        return await self.attempt(msgspec.structs.replace(ask, timeout_s=left_s))
+        return await self.attempt(ask)
 
     async def send(self, ask: api_client.Ask, call: sessions.Call | None = None) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
@@ -229,7 +232,9 @@ class Transport:
                 ):
                     exchange = connection.start(request)
                     try:
-                        response = await connection.receive(exchange, min(ask.timeout_s, self._response_s))
+                        response = await connection.receive(
+                            exchange, min(ask.timeout_s, self._response_s), extend=True
+                        )
                     finally:
                         connection.finish(exchange)
                     if not response.code:

@@ -70,6 +70,9 @@ class Ping(_Frame, frozen=True, tag=5):
 class Pong(_Frame, frozen=True, tag=6):
     """Shows that the coordinator's process is running."""
 
+    is_receipt: bool = False
+    """Whether this frame confirms a part of a slowly arriving request, instead of answering a `Ping`."""
+
 
 class Response(_Frame, frozen=True, tag=7):
     """The result of a request. If `code` is not empty, the body is a `base.Problem`."""

@@ -10,12 +10,14 @@ import subprocess
 import sys
 import threading
 import time
+import types
 
 import msgspec
 import pytest
 
 import tiercast
 from coordinator import errors, limits
+from coordinator.api.direct import session as direct_session
 from coordinator.apitypes import frames, kv
 from coordinator.mic.state import keys
 from tests.support import conditions, direct_world, store_history
@@ -371,3 +373,50 @@ def test_a_watch_from_now_at_a_standby_does_not_start_at_an_outdated_revision(sy
     watched = msgspec.json.decode(peer.receive().body, type=kv.Watched)
     assert watched.events == ()
     assert watched.revision >= revision
+
+
+def slow_down(deliver):
+    """Return a function that passes its bytes to `deliver` at 50 kB per second."""
+    queued = bytearray()
+
+    def deliver_part():
+        deliver(bytes(queued[:1000]))
+        del queued[:1000]
+        if queued:
+            asyncio.get_running_loop().call_later(0.02, deliver_part)
+
+    def accept(data):
+        if not queued:
+            asyncio.get_running_loop().call_soon(deliver_part)
+        queued.extend(data)
+
+    return accept
+
+
+def test_a_large_call_on_a_slow_line_outlasts_its_timeout_in_both_directions(system, monkeypatch):
+    monkeypatch.setattr(direct_session, "RECEIPT_S", 0.0)
+    client, value = system.client(retry=0), "x" * 75_000
+    client._api._response_s = 1.0
+    (session,) = system.direct.sessions
+    session.data_received = slow_down(session.data_received)
+    write = slow_down(session._transport.write)
+    session._outgoing._transport = types.SimpleNamespace(
+        write=write, is_closing=session._transport.is_closing
+    )
+    client.put("a", value)
+    assert client.get("a").value == value
+    assert system.https_verbs == ["kv.endpoints"]
+
+
+def test_a_call_without_a_response_times_out_although_pings_are_answered(system, monkeypatch):
+    monkeypatch.setattr(direct_connection, "PING_S", 0.1)
+    monkeypatch.setattr(direct_connection, "CHECK_S", 0.05)
+    client = system.client(retry=0)
+    client._api._response_s = 0.5
+    (session,) = system.direct.sessions
+    session._start = lambda _request: None
+    with contextlib.suppress(
+        errors.UnreachableError
+    ):  # on a busy machine, a late pong moves the call to HTTPS
+        client.get("a")
+    assert system.count("kv.get") == 0

@@ -131,7 +131,7 @@ class Session(asyncio.Protocol):
         self._read_frames()
         if self._checks and self._is_reading and self._parser and self._loop.time() > self._receipt_at:
             self._receipt_at = self._loop.time() + RECEIPT_S
-            self._outgoing.send(frames.Pong())
+            self._outgoing.send(frames.Pong(is_receipt=True))
 
     # --- frames -------------------------------------------------------------------------------------------------------
 
