@@ -9,6 +9,7 @@ import pytest
 from coordinator import errors, limits
 from coordinator.api.direct import leader, outgoing, server, session
 from coordinator.apitypes import base, frames, kv, people
+from coordinator.mic.keyspace import key_access
 from tests.support import conditions, direct_world, people_world
 
 pytestmark = pytest.mark.integration
@@ -245,3 +246,81 @@ def test_a_burst_of_requests_on_one_connection_does_not_run_ahead_of_another_con
     items = msgspec.json.decode(other.receive().body, type=kv.Ranged).items
     assert sum(item.version for item in items) <= 2 * outgoing.TURNS
     assert {busy.receive().code for _ in range(600)} == {""}
+
+
+@pytest.fixture
+def stalled(system):
+    """A client that does not read yet, and its session, whose responses may take 4 MiB."""
+    system.direct._responses.connection_bytes = 4 * 2**20
+    peer = system.peer()
+    peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+    (connection,) = system.direct.sessions
+    connection._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
+    return peer, connection
+
+
+def test_the_streams_of_a_client_that_does_not_read_do_not_each_copy_a_change(system, stalled, monkeypatch):
+    (peer, connection), copies, convert = stalled, [], key_access.to_api_item
+    monkeypatch.setattr(
+        key_access, "to_api_item", lambda item, **more: copies.append(1) or convert(item, **more)
+    )
+    peer.send(*(request(number, frames.STREAM, kv.Watch(key="a")) for number in range(1, 41)))
+    until(lambda: len(connection._windows) == 40)
+    system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**19))
+    until(lambda: len(connection._outgoing._reserving._waiters or ()) + len(copies) >= 39)
+    assert len(copies) <= 10
+    assert {peer.receive().number for _ in range(40)} == set(range(1, 41))
+    until(lambda: system.direct._responses.held_bytes == 0)
+
+
+def send_suspending_calls(system, peer, verb, body):
+    """Send 40 calls that all start before the first one responds, as on a store that needs a round trip."""
+    respond, started, finished, all_started = (
+        system.direct._backend.respond,
+        [],
+        [],
+        system.portal.call(anyio.Event),
+    )
+
+    async def respond_later(verb, call):
+        started.append(verb)
+        if len(started) == 40:
+            all_started.set()
+        await all_started.wait()
+        result = await respond(verb, call)
+        finished.append(verb)
+        return result
+
+    system.direct._backend.respond = respond_later
+    peer.send(*(request(number, verb, body) for number in range(1, 41)))
+    until(lambda: len(finished) >= 40)
+
+
+@pytest.mark.parametrize("verb", [V.KV_GET, V.KV_WATCH])
+def test_concurrent_reads_stay_within_the_budget_and_are_all_answered(system, stalled, verb):
+    peer, connection = stalled
+    revision = system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**19))["revision"]
+    body = kv.Range(key="a") if verb == V.KV_GET else kv.Watch(key="a", revision=revision, wait_s=25)
+    send_suspending_calls(system, peer, verb, body)
+    assert system.portal.call(connection._transport.get_write_buffer_size) < 5 * 2**20
+    assert all(len(peer.receive().body) > 2**19 for _ in range(40))
+    until(lambda: system.direct._responses.held_bytes == 0)
+
+
+def test_a_transaction_whose_response_exceeds_the_budget_reports_an_unknown_outcome(system, stalled):
+    system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**19))
+    send_suspending_calls(system, stalled[0], V.KV_TXN, kv.Txn(success=(kv.Operation(op="get", key="a"),)))
+    assert {stalled[0].receive().code for _ in range(40)} == {"", errors.UnknownOutcomeError.code}
+
+
+def test_a_client_that_does_not_read_is_disconnected_when_another_needs_its_room(
+    system, stalled, monkeypatch
+):
+    monkeypatch.setattr(limits, "KV_ETCD_CONTENDED_S", 0.0)
+    peer, connection = stalled
+    system.direct._responses.port_bytes = 3 * 2**19
+    system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**20))
+    peer.send(request(1, V.KV_GET, kv.Range(key="a")))
+    until(lambda: system.direct._responses.held_bytes)
+    assert len(system.client().get("a").value) == 2**20
+    assert connection.is_closed

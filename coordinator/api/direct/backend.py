@@ -1,6 +1,7 @@
 """Defines what a direct connection needs from the coordinator behind it, and shares the checks of one token."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import msgspec
@@ -11,8 +12,11 @@ from coordinator.apitypes import base, kv
 class Feed(Protocol):
     """The changes of one watch. Only one task may use a feed."""
 
-    async def next(self) -> kv.Watched:
-        """Wait for the next changes. After a long time without any, return only the current revision."""
+    async def next(self, *, reserve: Callable[[int], Awaitable[None]]) -> kv.Watched:
+        """Wait for the next changes. After a long time without any, return only the current revision.
+
+        `reserve` is awaited with the approximate size of the changes before they are copied into a response.
+        """
 
     def pause(self) -> None:
         """Stop collecting changes in memory. The next call of `next` reads them from the store's history."""

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from coordinator import errors, limits
 from coordinator.api.direct import backend, session
+from coordinator.api.etcd import budgets
 from coordinator.apitypes import frames
 from coordinator.hop import streams, tls_transport
 from coordinator.host import descriptors, logs
@@ -41,6 +42,7 @@ class Server:
         # Half of the file descriptors remain for the servers and the etcd port.
         self.limit = descriptors.raise_limit(2 * limits.KV_DIRECT_CONNECTIONS) // 2
         self.sessions: set[session.Session] = set()
+        self._responses = budgets.PortMemoryBudget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
         self._tokens: dict[str, _Token] = {}
         self._rechecks: asyncio.Task[None] | None = None
         self._is_closed = False
@@ -48,7 +50,7 @@ class Server:
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Authenticate a connection by the time `until`. The connection stays open after this method has returned."""
         source = str(connected.getpeername()[0])
-        client = session.Session(self._backend, source, self._forget)
+        client = session.Session(self._backend, self._responses, source, self._forget)
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _KEEPALIVE:
             connected.setsockopt(socket.IPPROTO_TCP, option, value)

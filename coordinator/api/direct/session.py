@@ -11,6 +11,7 @@ Invariants:
 
 import asyncio
 import contextlib
+import functools
 import secrets
 import typing
 from collections.abc import Callable
@@ -19,7 +20,8 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.api.direct import backend, outgoing
-from coordinator.apitypes import base, frames
+from coordinator.api.etcd import budgets
+from coordinator.apitypes import base, frames, kv
 from coordinator.host import logs
 
 CALLS = 128  # in progress on one connection, without streams and waits
@@ -29,6 +31,7 @@ WAIT_BYTES = 16 * 1024  # of the request for a stream or a wait, which names at 
 CLOSE_S = 2.0  # for the client to read the reason
 RECEIPT_S = 1.0  # between the `Pong` frames that confirm the parts of a slowly arriving request
 _WAITING = frozenset({frames.STREAM, frames.TURN, base.Verb.KV_WATCH})
+_READS = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH})
 
 _LOG = logs.Log("direct")
 
@@ -51,8 +54,15 @@ class _Window:
 class Session(asyncio.Protocol):
     """The coordinator's end of a direct connection."""
 
-    def __init__(self, served: backend.Backend, source: str, on_closed: Callable[["Session"], None]) -> None:
+    def __init__(
+        self,
+        served: backend.Backend,
+        budget: budgets.PortMemoryBudget,
+        source: str,
+        on_closed: Callable[["Session"], None],
+    ) -> None:
         self._backend, self._source, self._on_closed = served, source, on_closed
+        self._budget = budget
         self._loop = asyncio.get_running_loop()
         self._parser = frames.Parser(frames.CLIENT_FRAMES, frames.HELLO_BYTES)
         self._transport: asyncio.Transport
@@ -93,8 +103,8 @@ class Session(asyncio.Protocol):
 
     def close_if_unused(self, now: float) -> None:
         """Close the connection if it has been idle for long, or if its client has stopped reading."""
-        blocked_since = self._outgoing.blocked_since
-        if blocked_since is not None and now - blocked_since > limits.KV_ETCD_WATCH_STALL_S:
+        limit_s = limits.KV_ETCD_CONTENDED_S if self._budget.is_contended else limits.KV_ETCD_WATCH_STALL_S
+        if self._outgoing.measure_stall_s(now) > limit_s:
             self.close(errors.TimedOutError("the client has stopped reading its responses"))
         elif not self.waits and not self.calls and now - self._active_at > limits.KV_ETCD_IDLE_S:
             self.close(errors.TimedOutError("the connection has been idle for too long"))
@@ -112,7 +122,7 @@ class Session(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = typing.cast("asyncio.Transport", transport)
-        self._outgoing = outgoing.Outgoing(self._transport, self._read_frames)
+        self._outgoing = outgoing.Outgoing(self._transport, self._budget, self._read_frames)
 
     def connection_lost(self, _exc: Exception | None) -> None:
         self._lost.set()
@@ -123,8 +133,7 @@ class Session(asyncio.Protocol):
         self._outgoing.blocked_since = None if self.is_closed else self._loop.time()
 
     def resume_writing(self) -> None:
-        self._outgoing.blocked_since = None
-        self._outgoing.schedule()
+        self._outgoing.unblock()
 
     def data_received(self, data: bytes) -> None:
         self._parser.feed(data)
@@ -217,10 +226,17 @@ class Session(asyncio.Protocol):
                 await self._stream(number, call)
                 response = frames.Response(number)
             else:
-                result = await self._backend.respond(request.verb, call)
-                if request.verb in _WAITING:
-                    await self._outgoing.take_turn()
-                response = frames.Response(number, "", _encode(result))
+                body = _encode(await self._backend.respond(request.verb, call))
+                if len(body) <= budgets.SMALL_BYTES:
+                    if request.verb in _WAITING:
+                        await self._outgoing.take_turn()
+                elif not self._outgoing.share.has_room(
+                    len(body), 1 if request.verb in _READS else budgets.OVERDRAFT
+                ):
+                    call, size_bytes = _to_repeated_call(request.verb, call, body), len(body)
+                    del body
+                    body = await self._read_again(request.verb, call, size_bytes)
+                response = frames.Response(number, "", body)
         except errors.TiercastError as error:
             response = _error_response(number, error)
         except Exception:  # noqa: BLE001 one bad request must not end the coordinator
@@ -233,6 +249,16 @@ class Session(asyncio.Protocol):
             self._active_at = self._loop.time()
         self._backend.count(request.verb, response.code)
         self._outgoing.send(response)
+
+    async def _read_again(self, verb: str, call: base.Call, size_bytes: int) -> bytes:
+        """Repeat a read whose response was dropped, as soon as the budget has room for that response."""
+        claim = budgets.MessageReservation(self._outgoing.share)
+        try:
+            await self._outgoing.reserve(claim, size_bytes)
+            return b"" if self.is_closed else _encode(await self._backend.respond(verb, call))
+        finally:
+            # The caller first sends the response, which then counts as buffered.
+            self._loop.call_soon(claim.release)
 
     async def _stream(self, number: int, call: base.Call) -> None:
         """Send the batches of a watch. Return after a reset, or if the token's rights have changed; the client then
@@ -254,16 +280,44 @@ class Session(asyncio.Protocol):
     async def _send_batch(self, number: int, feed: backend.Feed, rights: object) -> bool:
         """Send the next batch of a stream, and return whether the stream continues."""
         assert self._checks is not None
-        batch = await feed.next()
-        if await self._checks.current_rights(self.call()) != rights:
-            return False
-        if self._outgoing.blocked_since is not None:
-            feed.pause()
-        await self._outgoing.take_turn()
-        body = _encode(batch)
-        self._windows[number].used_bytes += len(body)
-        self._outgoing.send(frames.Response(number, "", body, more=True))
-        return not batch.reset
+        claim = budgets.MessageReservation(self._outgoing.share)
+        try:
+            batch = await feed.next(reserve=functools.partial(self._reserve_batch, feed, claim))
+            if await self._checks.current_rights(self.call()) != rights:
+                return False
+            if self._outgoing.blocked_since is not None:
+                feed.pause()
+            await self._outgoing.take_turn()
+            body = _encode(batch)
+            self._windows[number].used_bytes += len(body)
+            self._outgoing.send(frames.Response(number, "", body, more=True))
+            return not batch.reset
+        finally:
+            claim.release()
+
+    async def _reserve_batch(
+        self, feed: backend.Feed, claim: budgets.MessageReservation, size_bytes: int
+    ) -> None:
+        if size_bytes > budgets.SMALL_BYTES and not claim.resize(size_bytes):
+            if self._outgoing.blocked_since is not None:
+                feed.pause()
+            await self._outgoing.reserve(claim, size_bytes)
+
+
+def _to_repeated_call(verb: str, call: base.Call, body: bytes) -> base.Call:
+    """Return the call that replaces a dropped response. Raises `UnknownOutcomeError` for a change, which only the
+    client may repeat.
+    """
+    if verb not in _READS:
+        raise errors.UnknownOutcomeError(
+            "the response was dropped because too many responses are unread; the change may have been made",
+            hint="repeat the request with the same request ID",
+        )
+    if verb == base.Verb.KV_WATCH and not (poll := msgspec.json.decode(call.body, type=kv.Watch)).revision:
+        first = msgspec.json.decode(body, type=kv.Watched).events[0].item.mod_revision
+        poll = msgspec.structs.replace(poll, revision=first)
+        return msgspec.structs.replace(call, body=msgspec.json.encode(poll))
+    return call
 
 
 def _encode(result: msgspec.Struct) -> bytes:

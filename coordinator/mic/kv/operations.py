@@ -6,7 +6,7 @@ take priority. The permissions for all keys of a request are checked before any 
 
 import abc
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, Protocol
 
 import anyio
@@ -25,6 +25,7 @@ from coordinator.support import rate_limit
 
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
+EVENT_BYTES = 150  # of an event in a response, besides its key and value
 
 
 class ReadSpace(Protocol):
@@ -216,7 +217,9 @@ class Feed:
         self._space = access.space
         self._space.ceilings.watches.acquire(access.holder)
 
-    async def next(self, wait_s: float = WAIT_S) -> kv_types.Watched:
+    async def next(
+        self, wait_s: float = WAIT_S, *, reserve: Callable[[int], Awaitable[None]] | None = None
+    ) -> kv_types.Watched:
         """Return the next changes, or only the current revision if there are none within `wait_s` seconds. If the
         account's other responses leave no turn within `WAIT_S`, return no changes and the revision before them.
         """
@@ -241,6 +244,9 @@ class Feed:
         if waiting.cancelled_caught:
             self.pause()
             return kv_types.Watched(revision=self._next_revision - 1)
+        if reserve is not None:  # until here, the values are the store's own and not copies
+            total_bytes = sum(EVENT_BYTES + len(event.item.key) + len(event.item.value) for event in events)
+            await reserve(min(total_bytes, limits.KV_PAGE_BYTES))
         response = await _watch_response(events, revision, self._encoding)
         self._next_revision = response.revision + 1
         if response.revision < revision:
