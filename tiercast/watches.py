@@ -1,12 +1,16 @@
 """Follows a watch for both clients: as a stream on a direct connection, and otherwise with long polls."""
 
 import math
+import time
 from collections.abc import Callable
 
 from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client import api_client
 from tiercast import direct, direct_connection, direct_requests, items, operations, transactions, transport
+
+RESUME_S = 120.0  # the coordinator counts the streams of a broken connection for up to 85 s
+RESUME_PAUSE_S = 2.0  # so that thousands of refused watches stay below the token's rate limit
 
 
 class Watch:
@@ -21,6 +25,7 @@ class Watch:
         self._on_outage = on_outage
         self._key, self._prefix, self._revision = key, prefix, revision
         self._stream: tuple[direct_connection.Connection, direct_connection.Exchange] | None = None
+        self._disconnected_at = -math.inf
         self._is_on_standby = False
         self._needs_active = False
         """Whether a standby has rejected this watch, for example because only the active coordinator has its keys."""
@@ -36,7 +41,14 @@ class Watch:
         """Wait for one batch, which is empty after a long poll without changes, or if a stream is silent for `wait_s`
         seconds. Return None if the watch has been interrupted and will resume.
         """
-        changes = await self._receive(api, wait_s)
+        try:
+            changes = await self._receive(api, wait_s)
+        except errors.NoSpaceError:
+            if time.monotonic() - self._disconnected_at > RESUME_S:
+                raise
+            self._on_outage()
+            await api.runtime.sleep(RESUME_PAUSE_S)
+            return None
         if changes is not None:
             self._revision = changes.revision + 1
         return changes
@@ -101,6 +113,7 @@ class Watch:
         except TimeoutError:  # a failed connection raises `ConnectionError` instead
             return operations.Changes(self._revision - 1, ())
         except OSError:
+            self._disconnected_at = time.monotonic()
             self.close()
             return None
         except errors.TiercastError as error:

@@ -21,7 +21,7 @@ from coordinator.api.direct import session as direct_session
 from coordinator.apitypes import frames, kv
 from coordinator.mic.state import keys
 from tests.support import conditions, direct_world, store_history
-from tiercast import aio, direct, direct_connection
+from tiercast import aio, direct, direct_connection, watches
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S
@@ -420,3 +420,22 @@ def test_a_call_without_a_response_times_out_although_pings_are_answered(system,
     ):  # on a busy machine, a late pong moves the call to HTTPS
         client.get("a")
     assert system.count("kv.get") == 0
+
+
+def test_a_watch_resumes_although_the_stream_of_its_broken_connection_still_counts(system, monkeypatch):
+    monkeypatch.setattr(watches, "RESUME_PAUSE_S", 0.05)
+    client = system.client()
+    watch = client.watch("a", revision=client.put("a", "0"))
+    next(watch)
+    system.mic.ctx.kv.ceilings.watches.limit = 1
+    (broken,) = system.direct.sessions
+    assert broken._transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    client._api.channel._slots[None].connection.failure = "timed out"  # the coordinator does not notice
+    with concurrent.futures.ThreadPoolExecutor(1) as threads:
+        resumed = threads.submit(next, watch)
+        until(lambda: resumed.done() or system.service.requests[frames.STREAM, "no_space"])
+        system.portal.call(broken._transport.abort)
+        client.put("a", "1")
+        assert resumed.result(WITHIN_S).events[0].item.value == "1"
+    with pytest.raises(errors.NoSpaceError):
+        next(client.watch("a", revision=1))

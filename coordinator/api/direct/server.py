@@ -20,7 +20,12 @@ from coordinator.support import redaction
 SERVICE = streams.Service(frames.PREFACE, frames.REQUEST_BYTES, limits.HELLO_S)
 RECHECK_S = 2.0  # a stream without changes ends this long after its token
 CLOSE_S = 1.0  # for the calls in progress when the server closes
-_KEEPALIVE = ((socket.TCP_KEEPIDLE, 30), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 3))
+_KEEPALIVE = (
+    (socket.TCP_KEEPIDLE, 30),
+    (socket.TCP_KEEPINTVL, 10),
+    (socket.TCP_KEEPCNT, 3),
+    (socket.TCP_USER_TIMEOUT, 60_000),  # the kernel sends no probes while data is unacknowledged
+)
 
 _LOG = logs.Log("direct")
 
