@@ -29,6 +29,8 @@ CALL_WAIT_S = 0.25  # how long a call waits for a connection that is likely to s
 STREAM_WAIT_S = 2.0  # the same for a watch, which would otherwise spend a whole long poll on HTTPS
 RETRY_S, RETRY_MAX_S = 0.25, 30.0  # between attempts to connect
 STABLE_S = 1.0  # the shortest time between two connections
+SILENT_RETRY_S = 10.0  # after the second connection that has fallen silent
+LASTING_S = 300.0  # the longest such delay; a connection of this age shows that the path works
 
 _Kind = Callable[[ssl.SSLSocket, str], direct_connection.Connection]
 
@@ -42,10 +44,22 @@ class _Slot:
         self.attempt_started_at: float | None = None
         self.next_attempt_at = 0.0
         self.failures = 0
+        self.silences = 0
+        """How many connections have fallen silent since one has lasted."""
         self.is_outage = False
         """Whether the last attempt failed because the system did not respond over HTTPS either."""
         self.is_closed = False
         self.lock = threading.Lock()
+
+    def forget(self, ended: direct_connection.Connection, now: float) -> None:
+        """Plan the attempt after a connection has ended. One silence is probably a frozen coordinator. Repeated silences
+        suggest a path that drops large packets, so they count as failed attempts.
+        """
+        self.connection, self.next_attempt_at = None, ended.opened_at + STABLE_S
+        self.silences = ended.fell_silent + (self.silences if now - ended.opened_at < LASTING_S else 0)
+        if ended.fell_silent and self.silences > 1:
+            self.failures += 1
+            self.next_attempt_at = now + backoff.delay_s(self.silences - 2, SILENT_RETRY_S, LASTING_S)
 
     def close(self) -> None:
         self.is_closed = True
@@ -157,8 +171,7 @@ class Channel:
             if slot.connection is not ended or slot.attempt_started_at is not None or slot.is_closed:
                 return
             if ended is not None:
-                slot.connection = None
-                slot.next_attempt_at = ended.opened_at + STABLE_S
+                slot.forget(ended, now)
             if now < slot.next_attempt_at:
                 return
             slot.attempt_started_at = now

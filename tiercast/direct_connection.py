@@ -58,6 +58,8 @@ class Connection:
         self._progressed_at = -math.inf
         """When a part of a large frame last arrived at either end."""
         self.failure: str = ""
+        self.fell_silent = False
+        """Whether the connection has failed because a ping was not answered."""
         self._socket = connected
         self._process = ownership.current_process()
         self._lock = threading.Lock()
@@ -233,6 +235,7 @@ class Connection:
         self._transfer()
         now = time.monotonic()
         if self._pinged_at is not None and now - self._pinged_at > PING_S:
+            self.fell_silent = True
             raise TimeoutError("timed out")
         if self._pinged_at is None and now - self._received_at > PING_S:
             self._pinged_at = now

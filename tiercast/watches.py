@@ -87,9 +87,10 @@ class Watch:
         self, api: transport.Transport, channel: direct.Channel
     ) -> direct_connection.Connection | None:
         """Return a connection to a standby if possible. The first connection to the active coordinator finds them."""
-        standby = await self._standby(api, direct.STREAM_WAIT_S)
-        active = None if standby else await channel.connection(api.runtime, direct.STREAM_WAIT_S)
-        standby = standby or await self._standby(api, direct.STREAM_WAIT_S)
+        wait_s = direct.STREAM_WAIT_S if self._revision else direct.CALL_WAIT_S  # a listing needs no stream
+        standby = await self._standby(api, wait_s)
+        active = None if standby else await channel.connection(api.runtime, wait_s)
+        standby = standby or await self._standby(api, wait_s)
         self._is_on_standby = standby is not None
         return standby or active
 

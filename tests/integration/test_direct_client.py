@@ -19,6 +19,7 @@ import tiercast
 from coordinator import errors, limits
 from coordinator.api.direct import session as direct_session
 from coordinator.apitypes import frames, kv
+from coordinator.client.portable import runtimes
 from coordinator.mic.state import keys
 from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, watches
@@ -439,3 +440,31 @@ def test_a_watch_resumes_although_the_stream_of_its_broken_connection_still_coun
         assert resumed.result(WITHIN_S).events[0].item.value == "1"
     with pytest.raises(errors.NoSpaceError):
         next(client.watch("a", revision=1))
+
+
+def test_a_client_stays_on_https_after_its_connections_have_repeatedly_fallen_silent(system, monkeypatch):
+    monkeypatch.setattr(direct_connection, "PING_S", 0.1)
+    monkeypatch.setattr(direct_connection, "CHECK_S", 0.05)
+    monkeypatch.setattr(direct, "SILENT_RETRY_S", 300)
+    client = system.client()
+    channel = client._api.channel
+    for _ in range(2):
+        until(lambda: runtimes.run(channel.connection(runtimes.BLOCKING, WITHIN_S)))
+        for session in list(system.direct.sessions):
+            session.data_received = lambda _data: None
+        client.put("a", "1")
+    assert runtimes.run(channel.connection(runtimes.BLOCKING, WITHIN_S)) is None
+    assert not channel.is_pending(runtimes.BLOCKING)
+
+
+def test_the_first_listing_of_a_watch_does_not_wait_like_a_stream_for_a_blocked_port(system, monkeypatch):
+    monkeypatch.setattr(direct, "CONNECT_S", 600)
+    monkeypatch.setattr(direct, "STREAM_WAIT_S", 600)
+    with (
+        concurrent.futures.ThreadPoolExecutor(1) as threads,
+        socket.create_server((direct_world.HOST, 0)) as silent,
+    ):
+        system.service.list_endpoints = lambda: (
+            kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),
+        )
+        assert threads.submit(next, system.client(path="any").watch("a")).result(WITHIN_S).reset
