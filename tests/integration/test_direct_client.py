@@ -468,3 +468,27 @@ def test_the_first_listing_of_a_watch_does_not_wait_like_a_stream_for_a_blocked_
             kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),
         )
         assert threads.submit(next, system.client(path="any").watch("a")).result(WITHIN_S).reset
+
+
+def test_a_wait_for_a_lock_reads_its_queue_in_pages(system, monkeypatch):
+    monkeypatch.setattr(limits, "KV_PAGE_KEYS", 2)
+    client, peer, store, sizes = system.client(), system.peer(), system.mic.ctx.kv.store, []
+    revisions = [client.put(f"lock/{name}", "") for name in "ecabd"]
+    scan = store.scan
+
+    async def record(prefix, **more):
+        page = await scan(prefix, **more)
+        if prefix == keys.KV + b"lock/":
+            sizes.append(len(page.items))
+        return page
+
+    def is_first(wait_s):
+        turn = kv.AwaitTurn(queue="lock/", key="lock/c", revision=revisions[1], wait_s=wait_s)
+        peer.send(frames.Request(1, frames.TURN, msgspec.json.encode(turn)))
+        return msgspec.json.decode(peer.receive().body)["first"]
+
+    monkeypatch.setattr(store, "scan", record)
+    assert not is_first(0.2)
+    client.delete("lock/e")
+    assert is_first(25)
+    assert max(sizes) == 2

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sized
 
 import anyio
 
+from coordinator import errors, limits
 from coordinator.apitypes import kv as kv_types
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
@@ -68,16 +69,41 @@ async def wait_for_turn(
     wait_s = min(max(request.wait_s, 0.0), operations.WAIT_S)
     with access.space.ceilings.watches.hold(access.holder), anyio.move_on_after(wait_s):
         while True:
-            queue = await store.scan(prefix, revision=0 if replica is None else replica.revision)
-            access.charge(len(queue.items))
-            ahead = [item for item in queue.items if item.create_revision < request.revision]
-            if not ahead:
-                own = (own_key, request.revision)
-                return kv_types.Turn(
-                    first=any((item.key, item.create_revision) == own for item in queue.items)
+            revision = 0 if replica is None else replica.revision
+            try:
+                ahead, is_queued, revision = await _find_position(
+                    access, prefix, own_key, request.revision, revision
                 )
-            last = max(ahead, key=lambda item: item.create_revision).key
-            with contextlib.closing(store.watch(last, queue.revision + 1, exact=True)) as watch:
-                del queue, ahead  # a thousand waiters must not each keep a copy of the queue
+            except (
+                errors.ConflictError
+            ):  # the revision was compacted between two pages; the client tries again
+                break
+            if not ahead:
+                return kv_types.Turn(first=is_queued)
+            with contextlib.closing(store.watch(ahead, revision + 1, exact=True)) as watch:
                 await watch.next()
     return kv_types.Turn(first=False)
+
+
+async def _find_position(
+    access: operations.Access, prefix: bytes, own_key: bytes, own_revision: int, revision: int
+) -> tuple[bytes, bool, int]:
+    """Read a queue in pages, because its prefix may cover any number of ordinary keys. Return the key directly ahead
+    of the caller's (empty if there is none), whether the caller's key exists, and the revision that was read.
+    """
+    ahead, is_queued, after = (0, b""), False, b""
+    while True:
+        page = await access.space.store.scan(
+            prefix, limit=limits.KV_PAGE_KEYS, revision=revision, after=after
+        )
+        access.charge(len(page.items))
+        revision = revision or page.revision
+        for item in page.items:
+            if item.create_revision < own_revision:
+                ahead = max(ahead, (item.create_revision, item.key))
+            elif item.create_revision == own_revision and item.key == own_key:
+                is_queued = True
+        if not page.more:
+            return ahead[1], is_queued, revision
+        after = page.items[-1].key
+        await anyio.sleep(limits.KV_TURN_PAUSE_S)
