@@ -152,13 +152,15 @@ class Channel:
                 None, _Slot(direct_connection.ThreadConnection)
             )
         loop, kind = _running_loop()()
-        return self._slots.get(loop) or self._slots.setdefault(loop, self._take_orphan() or _Slot(kind))
+        owner = weakref.ref(loop)
+        return self._slots.get(owner) or self._slots.setdefault(owner, self._take_orphan() or _Slot(kind))
 
     def _take_orphan(self) -> _Slot | None:
-        """Return the slot of an event loop that has been closed, so that each `asyncio.run` needs no new connection."""
+        """Return the slot of an event loop that has been closed or dropped, so that the next loop needs no new connection."""
         owner: Any
         for owner in list(self._slots):
-            if owner is not None and owner.is_closed() and (slot := self._slots.pop(owner, None)):
+            has_ended = owner is not None and ((loop := owner()) is None or loop.is_closed())
+            if has_ended and (slot := self._slots.pop(owner, None)):
                 if slot.connection is None or slot.connection.is_idle:
                     return slot
                 slot.close()

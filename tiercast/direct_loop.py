@@ -79,9 +79,10 @@ class LoopConnection(direct_connection.Connection):
 
     def _unregister(self) -> None:
         loop, self._loop = self._loop, None
+        check, self._check = self._check, None  # the timer would keep its loop alive
         if loop is not None and not loop.is_closed() and self._process == ownership.current_process():
-            assert self._check is not None
-            self._check.cancel()
+            assert check is not None
+            check.cancel()
             loop.remove_reader(self._descriptor)
             if self._waits_for_space:
                 loop.remove_writer(self._descriptor)

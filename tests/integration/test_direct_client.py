@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import gc
 import itertools
 import signal
 import socket
@@ -11,6 +12,7 @@ import sys
 import threading
 import time
 import types
+import weakref
 
 import msgspec
 import pytest
@@ -431,15 +433,19 @@ def test_a_watch_resumes_although_the_stream_of_its_broken_connection_still_coun
     system.mic.ctx.kv.ceilings.watches.limit = 1
     (broken,) = system.direct.sessions
     assert broken._transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
-    client._api.channel._slots[None].connection.failure = "timed out"  # the coordinator does not notice
+    connection = client._api.channel._slots[None].connection
+    connection.failure = "timed out"  # its socket stays open, so the coordinator does not notice
     with concurrent.futures.ThreadPoolExecutor(1) as threads:
         resumed = threads.submit(next, watch)
-        until(lambda: resumed.done() or system.service.requests[frames.STREAM, "no_space"])
-        system.portal.call(broken._transport.abort)
-        client.put("a", "1")
+        try:
+            until(lambda: resumed.done() or system.service.requests[frames.STREAM, "no_space"])
+        finally:
+            system.portal.call(broken._transport.abort)
+            client.put("a", "1")
         assert resumed.result(WITHIN_S).events[0].item.value == "1"
     with pytest.raises(errors.NoSpaceError):
         next(client.watch("a", revision=1))
+    connection._close_sockets()
 
 
 def test_a_client_stays_on_https_after_its_connections_have_repeatedly_fallen_silent(system, monkeypatch):
@@ -492,3 +498,17 @@ def test_a_wait_for_a_lock_reads_its_queue_in_pages(system, monkeypatch):
     client.delete("lock/e")
     assert is_first(25)
     assert max(sizes) == 2
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_an_event_loop_that_is_dropped_unclosed_is_freed_and_passes_on_its_connection(system, monkeypatch):
+    monkeypatch.setattr(direct, "CALL_WAIT_S", WITHIN_S)
+    client = aio.Client(system.client(path="any"))
+    loop = asyncio.new_event_loop()
+    loop.run_until_complete(client.put("a", "1"))
+    reference = weakref.ref(loop)
+    del loop
+    gc.collect()
+    assert reference() is None
+    asyncio.run(client.put("a", "2"))
+    assert system.https_verbs == ["kv.endpoints"]

@@ -1,13 +1,14 @@
 """Direct connections: the same rights as over HTTPS, streams that end with their token, and clients that misbehave."""
 
 import socket
+import types
 
 import anyio
 import msgspec
 import pytest
 
 from coordinator import errors, limits
-from coordinator.api.direct import leader, outgoing, server, session
+from coordinator.api.direct import backend, leader, outgoing, server, session
 from coordinator.apitypes import base, frames, kv, people
 from coordinator.mic.keyspace import key_access
 from tests.support import conditions, direct_world, people_world
@@ -324,3 +325,25 @@ def test_a_client_that_does_not_read_is_disconnected_when_another_needs_its_room
     until(lambda: system.direct._responses.held_bytes)
     assert len(system.client().get("a").value) == 2**20
     assert connection.is_closed
+
+
+def test_the_streams_of_a_revoked_token_share_one_failed_check():
+    calls = []
+
+    async def identify(call):
+        calls.append(call)
+        await anyio.lowlevel.checkpoint()
+        raise errors.UnauthenticatedError("the token was revoked")
+
+    async def check(checks):
+        with pytest.raises(errors.UnauthenticatedError):
+            await checks.current_rights(None)
+
+    async def check_all():
+        checks = backend.TokenChecks(types.SimpleNamespace(identify=identify))
+        async with anyio.create_task_group() as tasks:
+            for _ in range(100):
+                tasks.start_soon(check, checks)
+
+    anyio.run(check_all)
+    assert len(calls) == 2

@@ -6,6 +6,7 @@ from typing import Protocol
 
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import base, kv
 
 
@@ -46,13 +47,19 @@ class TokenChecks:
         self._lock = asyncio.Lock()
         self._started = self._finished = 0
         self._rights: object = None
+        self._error: errors.TiercastError | None = None
 
     async def current_rights(self, call: base.Call) -> object:
-        """Return the result of a `Backend.identify` that started after this call."""
+        """Return the result, or raise the error, of a `Backend.identify` that started after this call."""
         earlier = self._started
         async with self._lock:
             if self._finished <= earlier:
                 self._started += 1
-                self._rights = await self._backend.identify(call)
+                try:
+                    self._rights, self._error = await self._backend.identify(call), None
+                except errors.TiercastError as error:
+                    self._error = error
                 self._finished = self._started
+            if self._error is not None:
+                raise self._error.with_traceback(None)
             return self._rights
