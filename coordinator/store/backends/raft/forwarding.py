@@ -121,10 +121,12 @@ class Forwarder:
         self._member.record_contact(sender)
         match frame:
             case messages.Forward():
+                self._member.sender.record_forwarding(sender)
                 self._serve(
                     self._propose_for(sender, frame), sender, messages.ForwardResponse(frame.ticket, None)
                 )
             case messages.ReadIndexRequest():
+                self._member.sender.record_forwarding(sender)
                 self._serve(
                     self._ask_for(sender, frame), sender, messages.ReadIndexResponse(frame.ticket, None)
                 )

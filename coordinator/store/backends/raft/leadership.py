@@ -208,7 +208,7 @@ class LeaderState:
         next heartbeat.
         """
         return [
-            self._heartbeat_message(member, progress, commit)
+            self._heartbeat_message(member, progress, commit, may_wait=True)
             for member, progress in self.others.items()
             if progress.mode is ReplicationMode.STREAM and progress.commit_sent < min(commit, progress.match)
         ]
@@ -373,7 +373,9 @@ class LeaderState:
         progress.mode = ReplicationMode.PROBE
         return [self._heartbeat_message(member, progress, commit)]
 
-    def _heartbeat_message(self, member: str, progress: Progress, commit: int) -> messages.Output:
+    def _heartbeat_message(
+        self, member: str, progress: Progress, commit: int, *, may_wait: bool = False
+    ) -> messages.Output:
         prev_index = progress.match if progress.mode is ReplicationMode.STREAM else progress.next - 1
         if progress.mode is ReplicationMode.SNAPSHOT:
             prev_index = self._log.prev.index
@@ -381,7 +383,10 @@ class LeaderState:
         prev = self._log.prev if term is None else log.Position(prev_index, term)
         progress.commit_sent = min(commit, prev.index)
         return messages.Send(
-            member, messages.AppendEntries(self._term, prev, (), commit, self._round), early=True
+            member,
+            messages.AppendEntries(self._term, prev, (), commit, self._round),
+            early=True,
+            may_wait=may_wait,
         )
 
     def _append_messages(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:

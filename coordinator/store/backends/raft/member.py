@@ -22,6 +22,7 @@ import msgspec
 from coordinator import effects, errors
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import (
+    announcements,
     catching_up,
     commit_notes,
     core,
@@ -107,6 +108,7 @@ class Member:
         self._to_send: deque[messages.SendChunk] = deque()
         self._to_keep: deque[tuple[str, messages.InstallSnapshot]] = deque()
         self._links: Links | None = None
+        self.sender = announcements.Sender(self._send)
         self._fail_in_flight: Callable[[], None] = _noop
         self._catch_up: Callable[[], None] = _noop
         self._writing = False
@@ -234,6 +236,7 @@ class Member:
         """
         if self.core.lead is None or self.alone or self._closing:
             return
+        self.sender.flush()
         self.enqueue_input(messages.Resign())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESIGN_S):
@@ -345,7 +348,7 @@ class Member:
         late: list[messages.Output] = []
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
-                self._send(output.to, output.message)
+                self.sender.send(output)
             else:
                 late.append(output)
         return late
@@ -433,7 +436,7 @@ class Member:
         self.levels.advance(leads=self.core.lead is not None)
 
     def _on_send(self, output: messages.Send) -> None:
-        self._send(output.to, output.message)
+        self.sender.send(output)
 
     def _send(self, to: str, frame: messages.Frame) -> None:
         if self._links is not None:

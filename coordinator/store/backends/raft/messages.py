@@ -296,6 +296,8 @@ class Send(msgspec.Struct, frozen=True):
     to: str
     message: Message
     early: bool = False
+    may_wait: bool = False
+    """Whether the message only announces the commit index, so that the next `AppendEntries` can replace it."""
 
 
 class SendChunk(msgspec.Struct, frozen=True):
