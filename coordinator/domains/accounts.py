@@ -270,6 +270,20 @@ async def authenticate(
     )
 
 
+def authenticate_locally(replica: port.Replicated, text: str, wall: float) -> Person | None:
+    """Return the account of a token according to this member's own state, which may be stale. Return None if that
+    state has no such valid token, so that only `authenticate` rejects tokens.
+    """
+    identifier = tokens.public_id(text)
+    if identifier is None or (item := replica.local(token_key(identifier))) is None:
+        return None
+    try:
+        record, person = _verify(text, item.value)
+    except errors.UnauthenticatedError:
+        return None
+    return None if record.is_expired(wall) else person
+
+
 @functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
 def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
     record = _require_matching_token(text, TOKEN.decode(stored))

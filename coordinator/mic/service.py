@@ -391,12 +391,16 @@ class Mic:
         act: Callable[[context.RequestContext, context.Caller], Awaitable[_Answer]],
         over: str | None = messages.ChildKind.WS,
         certified: str = "",
+        *,
+        is_ordered: bool = False,
     ) -> _Answer:
         """Authenticate a request by its token, check the caller's permission for the operation `verb`, and then
         call `act`. A denial is recorded in the audit log.
 
         If the caller presented a client certificate instead of a token, `certified` is the id of the token that the
-        certificate represents. Raises `TiercastError` if the request is denied or fails.
+        certificate represents. `Authenticator.authenticate` describes `is_ordered`.
+
+        Raises `TiercastError` if the request is denied or fails.
         """
         arrived = self.ctx.clock.monotonic()
         caller = context.Caller(
@@ -408,7 +412,9 @@ class Mic:
             route = permissions.route(verb, over)
             mutates = route.mutates and not route.frequent
             if permissions.minimum_rank(route) is not None:
-                caller = await self._reception.authenticate(caller, call.token, certified)
+                caller = await self._reception.authenticate(
+                    caller, call.token, certified, is_ordered=is_ordered
+                )
             if mutates and not route.secret:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain)

@@ -19,6 +19,7 @@ VERBS: Final = frozenset(
 )
 """The operations of the route table that a direct connection offers. Every web role offers them too."""
 assert all(routes.BY_VERB[verb].path.startswith(routes.KV) for verb in VERBS)
+_TRANSACTIONS: Final = frozenset({_V.KV_PUT, _V.KV_DELETE, _V.KV_TXN})
 _COUNTED: Final = VERBS | {frames.STREAM, frames.TURN}
 
 
@@ -30,12 +31,17 @@ class Leader:
         self._requests = served.ctx.component(streams.DirectService).requests
 
     async def identify(self, call: base.Call) -> object:
-        return await self._run(call, _V.KV_ENDPOINTS, _rights)
+        return await self._run(call, _V.KV_ENDPOINTS, _rights, is_ordered=True)
 
     async def respond(self, verb: str, call: base.Call) -> msgspec.Struct:
         if verb in VERBS:
             handle = dispatch.VERBS[_V(verb)]
-            return await self._run(call, verb, lambda ctx, caller: handle(ctx, caller, call.body))
+            return await self._run(
+                call,
+                verb,
+                lambda ctx, caller: handle(ctx, caller, call.body),
+                is_ordered=verb in _TRANSACTIONS,
+            )
         if verb != frames.TURN:
             raise errors.NotFoundError(f"a direct connection has no operation {verb!r}", hint="use HTTPS")
         return await self._run(

@@ -40,6 +40,7 @@ LOCAL_WRITES = (
 )
 MARKER_TTL_S = request_records.TTL_S
 MARKER_RENEWED_S = request_records.LEASE_USED_S
+CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
 
 
@@ -100,6 +101,7 @@ class Keyspace:
         """Whether the store's response can be lost on the network. If so, transactions need request ids for retries."""
         slots = limits.KV_WRITES_IN_FLIGHT if self._can_lose_results else LOCAL_WRITES
         self._slots = anyio.Semaphore(slots, fast_acquire=True)
+        self._committed_at = -math.inf
         self._session = 0
         self._number = 0
         self._in_flight: set[int] = set()
@@ -108,6 +110,13 @@ class Keyspace:
         self.ceilings = ceilings.Ceilings()
         self.renewed = self.ceilings.leases.renewed
         """The monotonic time of each lease's last renewal."""
+
+    @property
+    def confirmed_replica(self) -> port.Replicated | None:
+        """The local member of the store, if a user's transaction has just been committed through it. At other times, a
+        write must first read from a quorum, so that a store without one gives a definite error, not an unknown outcome.
+        """
+        return self.replica if self._clock.monotonic() - self._committed_at < CONFIRMED_S else None
 
     @property
     def server_keys(self) -> server_keys.ServerKeys:
@@ -191,6 +200,7 @@ class Keyspace:
             elif not (result := await self._commit_once((), arguments.success, ())).succeeded:
                 raise leadership.deposed_error()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
+            self._committed_at = self._clock.monotonic()
         finally:
             self.usage.release(reservation)
         return result

@@ -49,7 +49,9 @@ async def keep_alive(
     store.
     """
     access = _writer(ctx, caller)
-    record = _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
+    record = _check_owner(
+        ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica)
+    )
     await access.space.keep_alive(request.lease)
     access.space.renewed[request.lease] = ctx.clock.monotonic()
     return kv_types.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
@@ -62,7 +64,7 @@ async def revoke(
     or any error of the store.
     """
     access = _writer(ctx, caller)
-    _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
+    _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
     await access.space.revoke(request.lease)
     access.space.ceilings.leases.remove(request.lease)
     return kv_types.Ended(lease=request.lease)
@@ -146,8 +148,16 @@ def _check_owner(
     return record
 
 
-async def _read_record(store: port.Store, lease: int) -> records.UserLease:
-    item = await store.get(keys.kv_lease(lease)) if lease > 0 else None
+async def _read_record(
+    store: port.Store, lease: int, replica: port.Replicated | None = None
+) -> records.UserLease:
+    """Read a lease's record, which never changes. A caller whose next command fails for an ended lease may pass the
+    local `replica`, which spares a round trip to a quorum.
+    """
+    item = None
+    if lease > 0:
+        key = keys.kv_lease(lease)
+        item = (None if replica is None else replica.local(key)) or await store.get(key)
     if item is None:
         raise errors.NotFoundError(f"lease {lease} does not exist or has expired")
     return records.USER_LEASE.decode(item.value)

@@ -48,17 +48,26 @@ class Authenticator:
         one.
         """
 
-    async def authenticate(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
+    async def authenticate(
+        self, caller: context.Caller, token: str, certified: str = "", *, is_ordered: bool = False
+    ) -> context.Caller:
         """Authenticate a request, and return the caller with the account filled in. Raises `UnauthenticatedError`
         if the token is invalid or the account's domain no longer exists.
 
         `certified` is the id of the token that belongs to the client's certificate. That token is used if the
         request carries no token of its own.
+
+        `is_ordered` says that the store's log orders the request after every earlier change of the token, so that the
+        token needs no round trip to a quorum. That is true of a transaction, which commits only within this
+        coordinator's term: every change of a token in that term is applied here before it is acknowledged. It is also
+        true of the delivery of changes that this member has applied.
         """
         ctx, wall = self._ctx, self._ctx.clock.wall()
-        if certified and not token:
+        replica = ctx.kv.confirmed_replica if is_ordered and ctx.kv is not None else None
+        person = None if replica is None else accounts.authenticate_locally(replica, token, wall)
+        if person is None and certified and not token:
             person = await accounts.of_certificate(ctx.store, certified, wall)
-        else:
+        elif person is None:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
         if ctx.leadership is not None:
             ctx.leadership.check_term()
