@@ -19,7 +19,8 @@ VERBS: Final = frozenset(
 )
 """The operations of the route table that a direct connection offers. Every web role offers them too."""
 assert all(routes.BY_VERB[verb].path.startswith(routes.KV) for verb in VERBS)
-_TRANSACTIONS: Final = frozenset({_V.KV_PUT, _V.KV_DELETE, _V.KV_TXN})
+_ORDERED: Final = frozenset({_V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_REVOKE})
+"""The operations that succeed only through a command that is conditional on the coordinator's term."""
 _COUNTED: Final = VERBS | {frames.STREAM, frames.TURN}
 
 
@@ -40,7 +41,7 @@ class Leader:
                 call,
                 verb,
                 lambda ctx, caller: handle(ctx, caller, call.body),
-                is_ordered=verb in _TRANSACTIONS,
+                is_ordered=verb in _ORDERED,
             )
         if verb != frames.TURN:
             raise errors.NotFoundError(f"a direct connection has no operation {verb!r}", hint="use HTTPS")

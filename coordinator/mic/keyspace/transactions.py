@@ -116,7 +116,11 @@ class Keyspace:
         """The local member of the store, if a user's transaction has just been committed through it. At other times, a
         write must first read from a quorum, so that a store without one gives a definite error, not an unknown outcome.
         """
-        return self.replica if self._clock.monotonic() - self._committed_at < CONFIRMED_S else None
+        if self.replica is None or self._clock.monotonic() - self._committed_at >= CONFIRMED_S:
+            return None
+        return (
+            self.replica if self.store.level >= commands.GUARDED else None
+        )  # below, a revocation has no condition
 
     @property
     def server_keys(self) -> server_keys.ServerKeys:
