@@ -1,7 +1,6 @@
 """Maps each API operation to its handler function, as listed in the route table `apitypes.routes`."""
 
 import importlib
-import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import TypeVar
 
@@ -20,7 +19,8 @@ MOST = 2**63  # the largest number that store and links can encode
 SEARCHED_BYTES = (
     4096  # in a body up to this size, a search for digits is faster than a walk through the request
 )
-_LONG_NUMBER = re.compile(rb"[0-9]{19}")
+_DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)  # several times faster than a regular expression
+_LONG_NUMBER = b"0" * 19
 
 _Request = TypeVar("_Request", bound=msgspec.Struct)
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
@@ -57,7 +57,7 @@ def decode(body: bytes, kind: type[_Request]) -> _Request:
         request = msgspec.json.decode(body, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
-    is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER.search(body)
+    is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER in body.translate(_DIGITS_TO_ZERO)
     if is_suspect and not all(-MOST <= number < MOST for number in _numbers(request)):
         raise errors.UsageError(
             "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"

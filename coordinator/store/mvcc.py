@@ -13,7 +13,6 @@ Invariants:
 
 import bisect
 import operator
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -136,7 +135,8 @@ class _Draft:
         self.revision = state.revision + 1
         self.keys = state.keys
         self.attached = state.attached
-        self.attached_bytes = state.attached_bytes
+        self._growth: dict[int, int] = {}
+        """The change in the size of each lease's keys."""
         self.size_bytes = state.size_bytes
         self.events: list[port.Event] = []
 
@@ -159,11 +159,8 @@ class _Draft:
             self.attached = self.attached.remove_all(
                 sorted([id_key(item.lease) + item.key for item in leased])
             )
-            freed: Counter[int] = Counter()
             for item in leased:
-                freed[item.lease] += _size(item)
-            for lease, size_bytes in freed.items():
-                self._add_attached_bytes(lease, -size_bytes)
+                self._add_attached_bytes(item.lease, -_size(item))
 
     def perform(self, operation: commands.Operation) -> port.Response:
         match operation:
@@ -178,12 +175,18 @@ class _Draft:
                 return port.Ranged(*select(self.keys, key, end, limit))
 
     def finish(self) -> State:
+        sizes = self.state.attached_bytes
+        for lease, growth in self._growth.items():
+            if growth:  # an idempotency record that replaces another changes nothing
+                key = id_key(lease)
+                total = (sizes.get(key) or 0) + growth
+                sizes = sizes.put(key, total) if total else sizes.remove(key)
         return msgspec.structs.replace(
             self.state,
             revision=self.revision if self.events else self.state.revision,
             keys=self.keys,
             attached=self.attached,
-            attached_bytes=self.attached_bytes,
+            attached_bytes=sizes,
             size_bytes=self.size_bytes,
         )
 
@@ -198,9 +201,7 @@ class _Draft:
                 self.attached = self.attached.put(id_key(item.lease) + item.key, item.key)
 
     def _add_attached_bytes(self, lease: int, size_bytes: int) -> None:
-        key, sizes = id_key(lease), self.attached_bytes
-        total = (sizes.get(key) or 0) + size_bytes
-        self.attached_bytes = sizes.put(key, total) if total else sizes.remove(key)
+        self._growth[lease] = self._growth.get(lease, 0) + size_bytes
 
 
 def _size(item: port.KeyValue) -> int:
