@@ -9,6 +9,7 @@ from coordinator import errors
 from coordinator.api.direct import leader
 from coordinator.apitypes import base, kv, people
 from coordinator.mic.keyspace import transactions
+from coordinator.mic.state import keys
 from tests.support import builders, people_world, store_group
 
 pytestmark = pytest.mark.anyio
@@ -64,3 +65,15 @@ async def test_a_write_directly_after_the_end_of_its_token_is_rejected(served, m
     with pytest.raises(errors.UnauthenticatedError):
         await count_token_reads(V.KV_PUT, kv.Put(key="a", value="after"))
     assert (await world.store.get(b"/kv/a")).value == b"before"
+
+
+async def test_the_revocation_of_a_lease_checks_its_token_locally(served, monkeypatch):
+    world, mic, _token, count_token_reads = served
+    monkeypatch.setattr(transactions, "CONFIRMED_S", math.inf)
+    await count_token_reads(V.KV_GRANT, kv.Grant(ttl_s=60.0))
+    (lease,) = mic.ctx.kv.renewed
+    assert await count_token_reads(V.KV_KEEPALIVE, kv.LeaseAsked(lease=lease)) == 1
+    assert await count_token_reads(V.KV_REVOKE, kv.LeaseAsked(lease=lease)) == 0
+    assert await world.store.get(keys.kv_lease(lease)) is None
+    with pytest.raises(errors.NotFoundError):
+        await count_token_reads(V.KV_REVOKE, kv.LeaseAsked(lease=lease))
