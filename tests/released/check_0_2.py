@@ -1,6 +1,6 @@
 """The steps that check the fixtures of 0.2.0. Each fixture has two sites of one server and was stopped cleanly.
 
-`staged` holds a paused staged rollout, `check_reverted_revision` an unconfirmed revision whose time has run out, and `migration` a migration that
+`staged` holds a paused staged rollout, `trial` an unconfirmed revision whose time has run out, and `migration` a migration that
 is paused after its first step. `kept` holds the data, logs and exits of programs, a standby group after a switchover, a trace,
 a freeze, a maintenance window, a program's certificate, keys and a lease. Whatever expires is judged by the current date.
 """

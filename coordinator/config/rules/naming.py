@@ -88,7 +88,7 @@ def _all_names(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
 
 
 def check_structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that the names in `check_structure` exist, that each server is on one site, and that each role is on one
+    """Check that the names in `structure` exist, that each server is on one site, and that each role is on one
     server (rule S05).
     """
     document, unknown = judged.document, judged.doubt

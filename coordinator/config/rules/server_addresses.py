@@ -1,4 +1,4 @@
-"""Static rules for a server's `check_public` address and for the address `auto` (rule S14)."""
+"""Static rules for a server's `public` address and for the address `auto` (rule S14)."""
 
 from collections.abc import Iterator
 

@@ -1,7 +1,7 @@
 """Revokes a server's identity. A revocation can never be undone.
 
-One transaction issues a new `sign_trust_bundle` object that lists the server as revoked, and marks the server's membership
-record as `expelled`. Every parent closes the server's connections when the new `sign_trust_bundle` object arrives.
+One transaction issues a new `trust` object that lists the server as revoked, and marks the server's membership
+record as `expelled`. Every parent closes the server's connections when the new `trust` object arrives.
 """
 
 import msgspec
@@ -74,7 +74,7 @@ def _last_application_versions(
 
 
 def sign_trust_bundle(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """Sign `body` as the new `sign_trust_bundle` object, with the next serial number. The `sign_trust_bundle` object lists the trusted CAs,
+    """Sign `body` as the new `trust` object, with the next serial number. The `sign_trust_bundle` object lists the trusted CAs,
     the signing keys and the revoked servers.
     """
     last = ctx.state.content.trust.content.serial

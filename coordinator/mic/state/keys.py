@@ -148,7 +148,7 @@ def draft_body(draft_id: str) -> bytes:
 
 
 def migration_document(kind: str, digest: str) -> bytes:
-    """Return the key prefix under which a migration stores the chunks of a document. `kind` is `document_body_prefix` for the
+    """Return the key prefix under which a migration stores the chunks of a document. `kind` is `body` for the
     document itself, and `text` for its uploaded files.
     """
     return MIGRATION_DOCUMENTS + f"{kind}-{digest}/".encode()

@@ -63,7 +63,7 @@ class ProgramControl(msgspec.Struct, frozen=True):
     changed: Callable[[], None]
     is_ready: Callable[[], bool] = lambda: True
     run_synced: captured.Runner | None = None
-    """Runs the `is_synced` command in place of `captured.run`."""
+    """Runs the `synced` command in place of `captured.run`."""
 
 
 class ModeController:
@@ -123,7 +123,7 @@ class ModeController:
 
     @property
     def is_synced(self) -> bool:
-        """Whether the `is_synced` command has recently confirmed that this standby has all the data of the active
+        """Whether the `synced` command has recently confirmed that this standby has all the data of the active
         instance.
         """
         synced_s = self._replication.synced_s
@@ -591,10 +591,10 @@ class ModeController:
             environment["TIERCAST_FENCE"] = str(self._fencing_token())
         return msgspec.structs.replace(command, environment=environment)
 
-    # --- the commands `is_synced` and `position` -----------------------------------------------------------------------
+    # --- the commands `synced` and `position` -----------------------------------------------------------------------
 
     async def _run_checks_until_mode_change(self) -> None:
-        """Run the program's `is_synced` and `position` commands. Abandon the commands if the server agent assigns
+        """Run the program's `synced` and `position` commands. Abandon the commands if the server agent assigns
         another mode to the instance, so that a hanging command cannot delay a failover.
         """
         scope = anyio.CancelScope()
@@ -608,7 +608,7 @@ class ModeController:
 
     async def _check_synced(self) -> None:
         params, is_standby = self._control.now().params, self.current_mode.mode is Mode.STANDBY
-        # Without `is_synced`, the position is the best evidence that a standby has received anything.
+        # Without `synced`, the position is the best evidence that a standby has received anything.
         is_unchecked = is_standby and params.synced is None
         if is_standby:
             self._detail = (
