@@ -74,7 +74,7 @@ def _last_application_versions(
 
 
 def sign_trust_bundle(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """Sign `body` as the new `trust` object, with the next serial number. The `sign_trust_bundle` object lists the trusted CAs,
+    """Sign `body` as the new `trust` object, with the next serial number. The `trust` object lists the trusted CAs,
     the signing keys and the revoked servers.
     """
     last = ctx.state.content.trust.content.serial
