@@ -18,6 +18,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import base
+from coordinator.apitypes import kv as kv_types
 from coordinator.config import document_pair
 from coordinator.host import logs
 from coordinator.mic import dispatch
@@ -418,10 +419,15 @@ class Mic:
             if mutates and not route.secret:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain)
-            return await act(self.ctx, caller)
+            answer = await act(self.ctx, caller)
+            if isinstance(answer, kv_types.Watched):  # the token may have ended during the long poll
+                current = await self._reception.authenticate(caller, call.token, certified, is_ordered=True)
+                if current.person != caller.person:
+                    raise errors.BusyError("your rights changed during the request", hint="try again")
         except errors.TiercastError as error:
             await self._reception.audit_refusal(caller, error, mutates=mutates)
             raise
+        return answer
 
     async def _handle_self_authenticated(
         self, verb: permissions.SignedOperation, data: bytes

@@ -362,8 +362,9 @@ def test_a_watch_has_every_change_once_while_it_moves_between_coordinators(syste
     watch.close()
 
 
-def test_a_watch_from_now_at_a_standby_does_not_start_at_an_outdated_revision(system, monkeypatch):
-    standby, store = system.start_standby(), system.mic.ctx.store
+@pytest.mark.parametrize("is_standby", [False, True])
+def test_a_watch_from_now_does_not_start_at_an_outdated_revision(system, is_standby, monkeypatch):
+    standby, store = system.start_standby() if is_standby else None, system.mic.ctx.store
     outdated = system.portal.call(store.status)
     revision = system.client().put("a", "earlier")
 

@@ -148,8 +148,8 @@ def test_a_stream_without_changes_ends_with_its_token(system, standby, end, monk
 
 
 @pytest.mark.parametrize("end", [revoke, expire])
-def test_a_long_poll_at_a_standby_delivers_no_change_after_the_end_of_its_token(system, end):
-    token, standby = system.new_token("eve", ttl_s=3600.0), system.start_standby()
+def test_a_long_poll_delivers_no_change_after_the_end_of_its_token(system, standby, end):
+    token = system.new_token("eve", ttl_s=3600.0)
     revision = system.request(V.KV_PUT, kv.Put(key="a"))["revision"]
     peer = system.peer(token, standby)
     peer.send(request(1, V.KV_WATCH, kv.Watch(key="a", revision=revision + 1, wait_s=25.0)))

@@ -49,11 +49,6 @@ class _Access(operations.ReadAccess):
     identity: object
     """The result of `Standby.identify` when the request was authorized."""
 
-    async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
-        # The revision in etcd's status is not read with a quorum, so it may be outdated.
-        revision = revision or (await self.space.store.scan(keys.LEASE, limit=1)).revision + 1
-        return await super().watch(prefix, revision, exact=exact)
-
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
         if key.startswith(ack_keys.PREFIX):
             raise _referral_error()

@@ -89,7 +89,8 @@ class ReadAccess(abc.ABC):
 
     async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
         """Open a watch that starts at `revision`, or now if that is 0. Return the watch and its first revision."""
-        revision = revision or (await self.space.store.status()).revision + 1
+        # The revision in etcd's status is not read with a quorum, so it may be outdated.
+        revision = revision or (await self.space.store.scan(keys.LEASE, limit=1)).revision + 1
         return self.space.store.watch(prefix, revision, exact=exact), revision
 
     @abc.abstractmethod
