@@ -12,14 +12,20 @@ CHECK_INTERVAL_S = 1.0  # the check reads memory, and queries the store only aft
 
 
 async def check(ctx: context.RequestContext) -> float | None:
-    """Check once whether the store has lost data, and return the seconds until the next check."""
-    if ctx.deps.lineage is None or ctx.recovery:
+    """Check once whether the store has lost data, and return the seconds until the next check. The result is recorded
+    for the standbys, which serve reads only from an intact store.
+    """
+    if ctx.deps.lineage is None:
         return None
-    seen = [port.CommitPoint(one.group, one.index, one.term) for one in ctx.master.signs.points]
-    try:
-        lost = await ctx.deps.lineage.lost(seen)
-    except errors.TiercastError:
-        lost = ()  # the next check tries again
-    if lost:
-        ctx.require_recovery(ctx.state.version, lost[0])
-    return CHECK_INTERVAL_S
+    if not ctx.recovery:
+        seen = [port.CommitPoint(one.group, one.index, one.term) for one in ctx.master.signs.points]
+        try:
+            lost = await ctx.deps.lineage.lost(seen)
+        except errors.TiercastError:
+            return CHECK_INTERVAL_S  # the next check tries again
+        if lost:
+            ctx.require_recovery(ctx.state.version, lost[0])
+    is_intact = not ctx.recovery
+    if ctx.leadership is not None:
+        await ctx.leadership.record_verification(is_intact=is_intact)
+    return CHECK_INTERVAL_S if is_intact else None

@@ -39,6 +39,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.AUDIT, state_records.AUDIT_ENTRY.decode),
     (state_keys.TERM, state_records.TERM.decode),
     (state_keys.LEASE, state_records.TERM.decode),
+    (state_keys.VERIFIED_TERM, state_records.TERM.decode),
     (state_keys.EVENTS, state_records.EVENTS.decode),
     (state_keys.AUDIT_NEXT, int),
     (secret_index.PREFIX, secret_index.SECRET.decode),

@@ -69,6 +69,15 @@ async def other_leader_id(store: port.Store, server: names.ServerId) -> names.Se
     return None if lease_holder == server else lease_holder
 
 
+async def is_store_verified(store: port.Store) -> bool:
+    """Return whether the current leader has found the store intact. Return False if the store cannot be read."""
+    try:
+        verified, lease = await store.get(keys.VERIFIED_TERM), await store.get(keys.LEASE)
+    except errors.TiercastError:
+        return False
+    return verified is not None and lease is not None and verified.value == lease.value
+
+
 async def server_display_name(store: port.Store, server: names.ServerId) -> str:
     """Return a server's name for messages, or its id if the store has no membership record for it. Raises
     `NoQuorumError` if the store has no quorum.
@@ -117,6 +126,7 @@ class Leadership:
         self._factor = 1
         """The `lease_factor` of the current lease."""
         self._until = 0.0
+        self._is_verified = False
         self.is_alone = True
         """Whether the store has a single member, which no other process can open."""
         self._waiting = anyio.CancelScope()
@@ -271,6 +281,13 @@ class Leadership:
         self._waiting.cancel()
 
     # --- writing --------------------------------------------------------------------------------------------------
+
+    async def record_verification(self, *, is_intact: bool) -> None:
+        """Record for the standbys whether an external store is intact. Raises the same errors as `commit`."""
+        if is_intact != self._is_verified and isinstance(self._store, port.External):
+            key = keys.VERIFIED_TERM
+            await self.commit((commands.put(key, self._value) if is_intact else commands.delete(key),))
+            self._is_verified = is_intact
 
     async def commit(
         self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()
