@@ -1,5 +1,7 @@
 """Three coordinators on a real etcd, whose standbys serve the Python client's reads and watches."""
 
+import base64
+import contextlib
 import json
 
 import pytest
@@ -10,7 +12,7 @@ from coordinator import errors, limits
 from coordinator.client import key_requests
 from coordinator.client.portable import runtimes
 from tests.integration import two_site_cluster
-from tests.support import both_stores, conditions, loaded_commands
+from tests.support import conditions, etcd_cluster, loaded_commands
 from tiercast import direct_requests
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.story]
@@ -66,14 +68,19 @@ def start_three_coordinators(world, store):
 
 
 @pytest.fixture(scope="module")
-def world():
+def etcd(tmp_path_factory):
+    with etcd_cluster.running(tmp_path_factory.mktemp("etcd") / "cluster") as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def world(etcd):
     with (
-        both_stores.init_options("etcd") as store,
         loaded_commands.World(SERVERS) as world,
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
-        start_three_coordinators(world, store)
+        start_three_coordinators(world, ("--store", f"etcd://{etcd.endpoint('e0')}/tiercast"))
         yield world
 
 
@@ -168,3 +175,26 @@ def test_reads_and_watches_continue_when_their_standby_freezes(world):
         assert [event.item.text for event in next(watch).events] == ["after"]
         assert standby_of(client).url != frozen.url
     watch.close()
+
+
+def test_a_standby_stops_serving_when_the_store_needs_recovery(world, etcd):
+    """This test comes last, because it leaves the store in need of recovery."""
+    client = tiercast.Client(retry=60)
+    connection = standby_of(client)
+    assert code_at(connection, "app/a") == ""
+    start, end = (base64.b64encode(key).decode() for key in (b"/tiercast/", b"/tiercast0"))
+    stored = etcd.ask("e0", "/v3/kv/range", key=start, range_end=end, keys_only=True)["kvs"]
+    counter = next(item["key"] for item in stored if base64.b64decode(item["key"]).endswith(b"/mark"))
+    etcd.ask("e0", "/v3/kv/deleterange", key=counter)  # an older copy lacks the counter's latest values
+    with contextlib.suppress(errors.TiercastError):  # the loss may have been noticed already
+        tiercast.Client(retry=0).put("app/a", "the counter is checked after a write")
+
+    def is_refused():
+        try:
+            return code_at(connection, "app/a") != ""
+        except (errors.TiercastError, OSError):  # the standby has closed the connection
+            return True
+
+    conditions.until(is_refused, "a refused read", within_s=20)
+    active = runtimes.run(client._api.channel.connection(runtimes.BLOCKING, 5))
+    assert code_at(active, "app/a") == errors.NeedsRecoveryError.code
