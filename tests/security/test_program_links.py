@@ -85,8 +85,8 @@ def install(server):
 
 
 def try_files(server):
-    with server.files.trial() as folder:
-        server.files.fill(folder, FILES)
+    with server.files.scratch_directory() as folder:
+        server.files.fill_scratch(folder, FILES)
         accounts.make_traversable(folder, server.layout.root, server.state)
 
 
@@ -167,7 +167,7 @@ OPERATIONS = {
     install: (*FOLDERS, "files/shop/shop.conf", "files/shop/.shop.conf.new~", "files/.shop.json"),
     set_aside: ("files/shop.aside",),
     try_files: (*FOLDERS, "files/.shop.json"),
-    lambda server: server.files.changed(FILES): (*FOLDERS, "files/shop/shop.conf"),
+    lambda server: server.files.changed_names(FILES): (*FOLDERS, "files/shop/shop.conf"),
     lambda server: server.hand_over("nobody"): (*FOLDERS, "data"),
     lambda server: accounts.make_traversable(
         server.files.directory, server.layout.root, server.state
