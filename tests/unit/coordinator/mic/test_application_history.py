@@ -163,3 +163,9 @@ async def test_an_abort_names_the_withdrawn_release_that_it_starts(has_started):
     code, response = await teams.steer("abort", dry_run=True)
     note = response["forecast"]["notes"][0]["message"]
     assert (code, "; starts revision" in note and "(shop 2)" in note) == ("", not has_started)
+
+
+async def test_a_section_is_compiled_with_the_last_stored_source_if_the_file_fits_too():
+    teams = await teams_without_source()
+    response = await teams.change(source("1", "1"), application="signs", dry_run=True)
+    assert any("shared variables of revision " in warning for warning in response["warnings"])

@@ -2,9 +2,13 @@
 
 import pytest
 
-from coordinator.apitypes import base, stages
-from tests.support import two_teams
-from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
+from coordinator import names
+from coordinator.apitypes import base, secrets, stages
+from coordinator.mic.config import secret_pins
+from coordinator.mic.rollout.tracks import composition
+from coordinator.mic.state.rollout_record import Policy, Record
+from tests.support import secret_world, two_teams
+from tests.support.two_teams import BROKEN, CANARY, NIGHT, PROGRAMS, settings, source
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -264,3 +268,44 @@ async def test_the_status_counts_a_canary_once_and_the_history_shows_what_the_us
     ]
     newest = (await teams.answer(Verb.HISTORY, base.History(application="signs")))["revisions"][0]
     assert (newest["version"], newest["message"], newest["outcome"]) == (first, "new signs", "aborted")
+
+
+async def test_the_second_release_of_one_apply_keeps_the_first():
+    teams = await teams_with()
+    response = await teams.change(source("2", "2"))
+    assert [one["applications"] for one in response["parts"]] == [["shop"], ["signs"]]
+    assert (both(teams), await teams.text()) == (("2 2", "2 2"), source("2", "2"))
+
+
+async def test_a_new_branch_is_released_apart_from_an_application_but_a_closed_branch_is_not():
+    teams = await teams_with()
+    opened = await teams.change(source("2", "1", NEW_BRANCH))
+    closed = await teams.change(source("3", "1"), dry_run=True)
+    assert [len(one.get("parts", ())) for one in (opened, closed)] == [2, 0]
+
+
+async def test_an_owed_release_cannot_be_aborted_after_the_removal_of_its_earlier_secret():
+    teams = two_teams.Teams()
+    teams.world = secret_world.World()
+    await teams.open(source("1", "1"))
+    for name in ("db/north", "db/south"):
+        await teams.answer(Verb.SECRET_PUT, secrets.Put(name=name, value=b"one"))
+    client = settings(shop={"templates": {"shop": {"params": {"secrets": {"db": {"from": "db/{site}"}}}}}})
+    await teams.change(source("1", "1", client))
+    teams.servers["south-a"].is_online = False
+    await teams.run(40)
+    release = await teams.change(source("2", "1"), 20, stages=("rest",), stage_s=4.0)
+    await teams.answer(Verb.SECRET_REMOVE, secrets.Remove(name="db/north"))
+    code, problem = await teams.steer("abort", application="shop", revision=release["version"][1])
+    assert (code, "db/north is no longer stored" in problem["detail"]) == ("refused", True)
+
+
+async def test_a_later_edit_outside_the_sections_does_not_prevent_the_undo_of_a_shared_release():
+    teams, documents = await teams_with(), []
+    for changes in ((), (OTHER_REGION,), (OTHER_REGION, NEW_BRANCH)):
+        await teams.change(source("1", "1", *changes))
+        documents.append(await secret_pins.active_document(teams.ctx))
+    previous, released, active = documents
+    record = Record("r", "ann", "", 0.0, names.Version(1, 1), Policy(), applications=("default", *PROGRAMS))
+    undone = await composition.without_release(teams.ctx, record, (released, previous), active)
+    assert [one.text for one in undone.texts] == [source("1", "1", NEW_BRANCH)]

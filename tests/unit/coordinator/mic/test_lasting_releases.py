@@ -264,3 +264,19 @@ async def test_the_plan_and_a_problem_name_a_branch_that_cannot_get_its_fix_alon
     response = await chain.change(document("v3"), 10, window=NIGHT, **PILOT)
     assert "unchanged; postpones an urgent fix at b\n" in response["plan_text"]
     assert [problem.site for problem in urgent_fixes.open_problems(chain.ctx)] == ["b"]
+
+
+async def test_a_release_of_a_new_executable_is_not_replaced_by_a_change_of_its_argument(chain):
+    def with_executable(plain):
+        plain["templates"]["shop"]["params"]["command"][0] = "/bin/new-shop"
+
+    await without_branches(chain, "d", document("v1", change=with_executable))
+    await chain.change(document("v2", change=with_executable), 30)
+    assert (3, "running") in await releases(chain)
+
+
+async def test_an_owed_release_cannot_be_aborted_while_a_staged_rollout_changes_the_same_value(chain):
+    await without_branches(chain, "d", document("v2"))
+    await chain.change(document("v3"), 10, **PILOT)
+    code, problem = await chain.steer("abort", revision=3)
+    assert (code, "cannot be undone on its own" in problem["detail"]) == ("refused", True)

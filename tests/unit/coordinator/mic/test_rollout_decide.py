@@ -325,3 +325,22 @@ def test_in_a_window_a_pause_holds_all_servers_but_those_of_a_site_that_has_begu
     assert fleet.decide() == objects.HeldServers(everyone=True)
     fleet.set("id-0", has_started=True)
     assert fleet.decide() == objects.HeldServers(servers=("id-1", "id-3"))
+
+
+@pytest.mark.parametrize(("by_site", "state"), [(False, State.PAUSED), (True, State.STOPPED)])
+def test_in_a_window_only_a_paused_rollout_by_site_finishes_a_site(by_site, state):
+    fleet = Fleet(["rest"], members(4), by_site=by_site, keep_per="site", window="22:00-05:00")
+    fleet.set(*fleet.servers, released=True)
+    fleet.set("id-0", has_started=True)
+    fleet.record = rollout_record.with_state(fleet.record, state)
+    assert fleet.decide() == objects.HeldServers(everyone=True)
+
+
+@pytest.mark.parametrize("second_server", [{"has_started": True}, {"health": Health.OFFLINE}])
+def test_in_a_window_a_pause_holds_all_servers_once_no_server_of_a_begun_site_is_due(second_server):
+    fleet = Fleet(["rest"], members(4), by_site=True, keep_per="site", window="22:00-05:00")
+    fleet.set(*fleet.servers, released=True)
+    fleet.set("id-0", has_started=True)
+    fleet.set("id-2", **second_server)
+    fleet.record = rollout_record.with_state(fleet.record, State.PAUSED)
+    assert fleet.decide() == objects.HeldServers(everyone=True)
