@@ -5,6 +5,8 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, secrets, stages
 from coordinator.mic.config import secret_pins
+from coordinator.mic.request import tracks
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Policy, Record
 from tests.support import secret_world, two_teams
@@ -309,3 +311,22 @@ async def test_a_later_edit_outside_the_sections_does_not_prevent_the_undo_of_a_
     record = Record("r", "ann", "", 0.0, names.Version(1, 1), Policy(), applications=("default", *PROGRAMS))
     undone = await composition.without_release(teams.ctx, record, (released, previous), active)
     assert [one.text for one in undone.texts] == [source("1", "1", NEW_BRANCH)]
+
+
+async def test_a_waiting_release_keeps_its_window_if_the_release_of_another_application_removes_it():
+    teams = await teams_with(AT_NIGHT)
+    await teams.change(source("2", "1", AT_NIGHT))
+    await teams.change(source("2", "2"), 0, at_once=True)
+    waiting = pending.restarts_by_server(tracks.context_for_track(teams.ctx, "shop")).values()
+    assert [one.conditions.period for one in waiting] == [NIGHT["window"]] * 2
+
+
+async def test_a_rollback_stays_with_its_application_despite_a_revision_that_servers_have_skipped():
+    teams = await teams_with()
+    moved = {"sites": {"south": two_teams.site(9)}}
+    await teams.change(source("2", "1", moved), 4, steps=-1, stages=("site:north", "rest"), by="site")
+    assert (await teams.steer("abort"))[0] == ""
+    await teams.run(30)
+    await teams.change(source("3", "1"), **NIGHT)
+    response = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop"))
+    assert response["applications"] == ["shop"]

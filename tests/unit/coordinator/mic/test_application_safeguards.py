@@ -128,3 +128,16 @@ async def test_a_waiting_release_follows_an_edit_of_its_applications_window(comm
     await teams.change(source("2", "1", common, settings(shop=after)))
     waiting = pending.restarts_by_server(tracks.context_for_track(teams.ctx, "shop")).values()
     assert ([one.conditions.period for one in waiting], teams.versions("shop")) == ([expected] * 2, "1 1")
+
+
+@pytest.mark.parametrize(
+    ("options", "has_warning"),
+    [({}, True), ({"urgent": True}, False), ({"at_once": True}, False), (NIGHT, False)],
+)
+async def test_a_joint_release_warns_of_different_windows_unless_an_option_overrides_them(
+    options, has_warning
+):
+    own = settings(shop=NIGHT, signs=MORNING)
+    teams = await teams_with(own)
+    response = await teams.change(source("1", "1", own, region("us")), 0, dry_run=True, **options)
+    assert any("its own window" in warning for warning in response["warnings"]) == has_warning

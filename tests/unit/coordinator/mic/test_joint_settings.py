@@ -66,3 +66,8 @@ def test_the_strictest_keep_stage_time_and_revert_apply():
 def test_keep_per_system_fits_only_with_one_replica_per_site(keep, contradictions):
     result = combine({"keep_per": "system"}, {"keep_per": "site", "keep": keep})
     assert list(result.contradictions) == contradictions
+
+
+def test_applications_that_all_count_replicas_in_the_whole_system_do_not_contradict_each_other():
+    section, contradictions = combine({"keep_per": "system"}, {"keep_per": "system", "keep": 2})
+    assert (section.keep_per, contradictions) == ("system", {})

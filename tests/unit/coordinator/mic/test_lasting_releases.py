@@ -280,3 +280,12 @@ async def test_an_owed_release_cannot_be_aborted_while_a_staged_rollout_changes_
     await chain.change(document("v3"), 10, **PILOT)
     code, problem = await chain.steer("abort", revision=3)
     assert (code, "cannot be undone on its own" in problem["detail"]) == ("refused", True)
+
+
+async def test_a_release_that_removes_a_program_is_owed_until_the_program_returns(chain):
+    await chain.change(document(change=with_signs("a1", "d1")), 10)
+    await without_branches(chain, "d", document())
+    await chain.change(document("v2"), 30)
+    assert (4, "running") in await releases(chain)
+    await chain.change(document("v2", change=with_signs("a1", "d1")), 30)
+    assert (4, "running") not in await releases(chain)

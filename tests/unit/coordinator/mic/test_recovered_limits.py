@@ -87,3 +87,14 @@ async def test_an_abort_is_rejected_if_the_recovery_has_lost_the_previous_revisi
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, records={3: chain.ctx.state.records[3]})
     await chain.run(2)
     assert ((await chain.steer("abort"))[0], chain.target.restart_policy.hold.everyone) == ("refused", True)
+
+
+@pytest.mark.parametrize(("is_replaced", "keep"), [(True, 2), (False, None)])
+async def test_servers_go_back_with_the_keep_of_the_document_only_from_another_revision(
+    chain, is_replaced, keep
+):
+    earlier = chain.target.active
+    await chain.change(document("v2"), 10)
+    restored, guarded = earlier if is_replaced else chain.target.active, document(rollout={"keep": 2})
+    settings = recovered_limits.with_return_conditions(None, chain.target, restored, guarded, {})
+    assert (settings and settings.pending[0].conditions.keep) == keep
