@@ -330,3 +330,9 @@ async def test_a_rollback_stays_with_its_application_despite_a_revision_that_ser
     await teams.change(source("3", "1"), **NIGHT)
     response = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop"))
     assert response["applications"] == ["shop"]
+
+
+@pytest.mark.parametrize("text", [source("2", "1"), source("1", "1", NEW_BRANCH)], ids=["shop", "branch"])
+async def test_neither_one_application_nor_a_new_branch_causes_the_warning_of_a_joint_release(text):
+    response = await (await teams_with()).change(text, 0, dry_run=True)
+    assert [warning for warning in response["warnings"] if warning.startswith("joint:")] == []

@@ -289,3 +289,16 @@ async def test_a_release_that_removes_a_program_is_owed_until_the_program_return
     assert (4, "running") in await releases(chain)
     await chain.change(document("v2", change=with_signs("a1", "d1")), 30)
     assert (4, "running") not in await releases(chain)
+
+
+async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_any_other_list(chain):
+    def with_arguments(version, *arguments):
+        return document(
+            version, change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments)
+        )
+
+    await chain.change(with_arguments("v1", "eu"), 10)
+    await without_branches(chain, "d", with_arguments("v2", "--debug", "eu"))
+    assert (4, "running") in await releases(chain)
+    await chain.change(with_arguments("v3", "eu"), 30)
+    assert (4, "running") not in await releases(chain)
