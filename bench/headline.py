@@ -265,7 +265,9 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
         )
         if own_ms and peer_ms:
             task = f"{python_client.ROWS[name].title}, in Python"
-            yield _Comparison(task, f"{own_ms:.2f} ms", "etcd", f"{peer_ms:.2f} ms", own_ms / peer_ms)
+            against = python_client.describe_case(f"{python_client.OURS} against {python_client.FASTEST}", 1)
+            ratio = calls.get((against, f"{name}_ratio"), own_ms / peer_ms)
+            yield _Comparison(task, f"{own_ms:.2f} ms", "etcd", f"{peer_ms:.2f} ms", ratio)
     branches = measures.medians(folder.figures(BRANCHES))
     for name in HEADLINE:
         if len(pair := [one for one in branches if one.figure == name]) == 2:
