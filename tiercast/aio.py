@@ -330,12 +330,12 @@ class Local:
         *,
         wait: float = 0.0,
         id: str | None = None,  # noqa: A002 as in the result
-        retry: float | None = None,
+        retry: float = agent.DEFAULT_RETRY_S,
     ) -> kv.LocalWrite:
         return await local.send(agent.Sending(_ASYNCIO, self.blocking.path, wait, retry), prefix, value, id)
 
     async def send_many(
-        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.DEFAULT_RETRY_S
     ) -> list[kv.LocalWrite]:
         return await local.send_many(agent.Sending(_ASYNCIO, self.blocking.path, 0.0, retry), prefix, entries)
 

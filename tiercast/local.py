@@ -68,7 +68,7 @@ class Local:
         *,
         wait: float = 0.0,
         id: str | None = None,  # noqa: A002 as in the result
-        retry: float | None = None,
+        retry: float = agent.DEFAULT_RETRY_S,
     ) -> kv.LocalWrite:
         """Append an entry to the outbox whose prefix begins with `prefix`. It returns like `put`, and the result has
         the entry's `id`. Raises `NoSpaceError` if the outbox is full.
@@ -79,7 +79,7 @@ class Local:
         return runtimes.run(send(agent.Sending(runtimes.BLOCKING, self.path, wait, retry), prefix, value, id))
 
     def send_many(
-        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.DEFAULT_RETRY_S
     ) -> list[kv.LocalWrite]:
         """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
         call fails, leading entries may have been stored, and you can safely repeat the whole call.

@@ -158,7 +158,7 @@ class Local:
         *,
         wait: float = 0.0,
         id: str | None = None,  # noqa: A002 as in the result
-        retry: float | None = None,
+        retry: float = agent.DEFAULT_RETRY_S,
     ) -> LocalWrite:
         """Append an entry to an outbox, unless an earlier call with the same `id` has. The call waits for a server agent
         that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if the outbox is full.
@@ -167,7 +167,7 @@ class Local:
         return _parse_write(runtimes.run(sending.send(_validate_key(prefix), value, id)))
 
     def send_many(
-        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float | None = None
+        self, prefix: str, entries: Mapping[str, str | bytes], *, retry: float = agent.DEFAULT_RETRY_S
     ) -> list[LocalWrite]:
         """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
         call fails, leading entries may have been stored, and you can safely repeat the whole call.

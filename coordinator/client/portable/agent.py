@@ -29,6 +29,13 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
+class _DefaultRetry(float):
+    """The released default of `retry`. Unlike a number that the caller passes, it applies only to a restarting agent."""
+
+
+DEFAULT_RETRY_S = _DefaultRetry(RESTART_S)
+
+
 def checked(line: bytes) -> bytes:
     """Return one line of a response unchanged. Raises `TiercastError` if it reports an error or is incomplete."""
     if not line.endswith(b"\n"):
@@ -291,7 +298,7 @@ class Sending:
         *,
         keep: bool = True,
     ) -> None:
-        """`retry_s` is how long to wait for an agent. If it is None, only a restarting agent is waited for. With `keep`,
+        """`retry_s` is how long to wait for an agent. With None or the default, only a restarting agent is waited for. With `keep`,
         the connection stays open for the next entry.
         """
         self._keep = {"keep": True} if keep and not wait_s else {}
@@ -345,7 +352,7 @@ class Sending:
             await self._runtime.sleep(_RESEND_S)
 
     def _may_retry(self, waited_s: float) -> bool:
-        if self._retry_s is None:
+        if self._retry_s is None or isinstance(self._retry_s, _DefaultRetry):
             return _is_restarting(self._socket_path, waited_s)
         has_server = os.access(os.path.dirname(self._socket_path), os.F_OK)  # noqa: PTH120 the path is text
         return has_server and waited_s < self._retry_s
