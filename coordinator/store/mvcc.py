@@ -63,9 +63,9 @@ class State(msgspec.Struct, frozen=True):
     leases: tree.Tree[Lease] = tree.Tree()
     attached: tree.Tree[bytes] = tree.Tree()
     """An index of the keys that have a lease. Each entry maps the concatenation of lease id and key to that key."""
+    sessions: tree.Tree[Session] = tree.Tree()
     attached_bytes: tree.Tree[int] = tree.Tree()
     """The size of each lease's keys and values, so that the end of a lease does not have to read them."""
-    sessions: tree.Tree[Session] = tree.Tree()
 
 
 class Applied(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ class Leading:
     """A fake leader that accepts every command immediately, and records the target of a leadership transfer."""
 
     def __init__(self) -> None:
-        self.core = self
+        self.core = self.sender = self
         self.lead = object()
         self.handed: list[str] = []
         self._index = 0
@@ -33,6 +33,8 @@ class Leading:
     async def wait_applied(self, _index: int) -> None: ...
 
     def record_contact(self, _sender: str) -> None: ...
+
+    def record_forwarding(self, _sender: str) -> None: ...
 
     def transfer_leadership(self, other: str) -> None:
         self.handed.append(other)
