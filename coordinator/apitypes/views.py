@@ -121,6 +121,8 @@ class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Template names or patterns, separated by commas. The request selects the roles that are based on these
     templates, and the servers of those roles.
     """
+    application: str = ""
+    """List only the roles of this application."""
 
 
 class RoleRow(msgspec.Struct, frozen=True):
@@ -170,6 +172,8 @@ class RolesView(msgspec.Struct, frozen=True):
     """
     unmatched: tuple[str, ...] = ()
     """The site and server names in the request that match nothing, as in `site=nroth`."""
+    application: str | msgspec.UnsetType = msgspec.UNSET
+    """The application that the request named, which confirms that the response is limited to that application."""
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -266,6 +270,12 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     """A one-line summary of what a revision changed. Only events from the stored history have this field."""
     trace: str = ""
     """The id of the trace in which a revision was applied. Only events from the stored history have this field."""
+    applications: tuple[str, ...] = ()
+    """The applications that the event concerns, or nothing if it concerns the whole system."""
+
+    def concerns(self, application: str) -> bool:
+        """Return whether the event matters to an application. An empty name stands for all applications."""
+        return not application or not self.applications or application in self.applications
 
 
 class EventsView(msgspec.Struct, frozen=True):
@@ -291,6 +301,8 @@ class PastEvents(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     before: int = 0
     """Return only events with a smaller number. 0 means no limit."""
     limit: int = 200
+    application: str = ""
+    """Omit the events that concern only other applications."""
 
 
 class PastEventsView(msgspec.Struct, frozen=True):
@@ -303,6 +315,8 @@ class PastEventsView(msgspec.Struct, frozen=True):
     """The Unix time of the oldest stored event, or 0 if there is none."""
     unmatched: tuple[str, ...] = ()
     """The site and server names in the request that match nothing, as in `site=nroth`."""
+    application: str | msgspec.UnsetType = msgspec.UNSET
+    """The application that the request named, which confirms that the response is limited to that application."""
 
 
 class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

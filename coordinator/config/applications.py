@@ -36,6 +36,14 @@ def of_role(document: model.Document, role: names.RoleName) -> str:
     return DEFAULT if written is None else by_template(document).get(written.like, DEFAULT)
 
 
+def owners(document: model.Document, *roles: str) -> tuple[str, ...]:
+    """Return the applications of some roles in sorted order. Unknown roles are skipped, and a document without
+    applications gives an empty tuple.
+    """
+    known = (names.RoleName(role) for role in roles if document.applications and role in document.roles)
+    return tuple(sorted({of_role(document, role) for role in known}))
+
+
 def restrict_roles(
     expanded: expansion.Expanded, is_kept: Callable[[expansion.PlacedRole], bool]
 ) -> expansion.Expanded:

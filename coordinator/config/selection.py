@@ -1,4 +1,4 @@
-"""Selects servers and roles of a document by site, server name, label and template. The module is pure.
+"""Selects servers and roles of a document by site, server name, label, template and application. The module is pure.
 
 Every command and API operation that addresses several servers uses this module, so a selector means the same
 everywhere. Different selectors narrow the selection. Several values of `site`, `server` or `like` widen it.
@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, findings, model, topology
+from coordinator.config import applications, expansion, findings, model, topology
 from coordinator.support import name_lists, wording
 
 QUOTED_CHARACTERS = 64
@@ -27,6 +27,8 @@ class Selector(msgspec.Struct, frozen=True):
     """Conditions that must all hold: `key=value`, `key!=value`, or `key` for a label that is set."""
     like: str = ""
     """Template names or shell patterns. A value that matches no template is matched against role names."""
+    application: str = ""
+    """The name of one application. `like` sees only the roles of that application."""
 
 
 class Selection(msgspec.Struct, frozen=True):
@@ -61,15 +63,17 @@ def select(
         labels = {server: _labels(document, site, server) for server, site in sites.items()}
         for condition in name_lists.split(selector.label):
             servers &= _match_label(labels, condition)
-    if not selector.like:
+    if not (selector.like or selector.application):
         return Selection(frozenset(servers), None)
-    placed = [(server, role.name) for server in sites for role in expanded.by_server.get(server, ())]
+    placed = [
+        (server, role.name)
+        for server in sites
+        for role in expanded.by_server.get(server, ())
+        if not selector.application or applications.of_role(document, role.name) == selector.application
+    ]
     templates = {role: document.roles[role].like or "" for _, role in placed}
-    roles = frozenset(
-        role
-        for pattern in name_lists.split(selector.like)
-        for role in _match_template_or_name(templates, pattern)
-    )
+    matched = (_match_template_or_name(templates, pattern) for pattern in name_lists.split(selector.like))
+    roles = frozenset[names.RoleName]().union(*matched) if selector.like else frozenset(templates)
     return Selection(
         frozenset(server for server, role in placed if role in roles and server in servers), roles
     )

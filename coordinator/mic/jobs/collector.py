@@ -99,7 +99,7 @@ class _Collector:
             await job_events.commit(
                 ctx,
                 operations,
-                [(server, run.result, job_table.describe(role, run)) for server, role, run in new_runs],
+                [(server, run.result, job_table.describe(role, run), role) for server, role, run in new_runs],
             )
         stored = set(map(id, new_runs))
         table.pending_events = [item for item in table.pending_events if id(item) not in stored]

@@ -194,7 +194,7 @@ async def _remove(
     if not outcomes:
         return
     events = [
-        (queued.servers[role], state, f"job {role}: the run that {queued.author} queued {reason}")
+        (queued.servers[role], state, f"job {role}: the run that {queued.author} queued {reason}", role)
         for role, (state, reason) in outcomes.items()
         if state
     ]

@@ -118,12 +118,7 @@ class SiteObservation:
 
     def _applications(self, role: names.RoleName) -> tuple[str, ...]:
         """Return the application of a role, or nothing if the active document has no applications or no such role."""
-        document = self._ctx.state.document
-        return (
-            (applications.of_role(document, role),)
-            if document.applications and role in document.roles
-            else ()
-        )
+        return applications.owners(self._ctx.state.document, role)
 
     # --- presence -------------------------------------------------------------------------------------------------
 

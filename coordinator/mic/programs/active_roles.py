@@ -12,7 +12,7 @@ import anyio.abc
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, model, standby, topology
+from coordinator.config import applications, expansion, model, standby, topology
 from coordinator.host import logs, ticks
 from coordinator.mic.programs import group_events, live_groups
 from coordinator.mic.request import change_events, context, server_requests
@@ -382,8 +382,9 @@ class ActiveRoles:
         state, server = self._ctx.state, record.holder.server
         site = topology.site_by_server(state.document).get(server, "")
         return stored.Event(
-            self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason
-        )
+            self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason,
+            applications=applications.owners(state.document, record.holder.role),
+        )  # fmt: skip
 
 
 def is_poll_due(polled_at: float, now: float, *, is_steady: bool) -> bool:

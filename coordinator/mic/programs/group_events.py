@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from coordinator.config import applications, standby
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import kept_events, records
 from coordinator.support import group_states
@@ -30,21 +31,27 @@ class GroupEvents:
         if self._recorded is None:
             known = [event for _number, event in log.events() if event.kind == KIND and event.changed]
             self._recorded = {event.changed: event.now for event in reversed(known)}
-        since, events = {}, []
+        since, due = {}, []
         for name, group in groups.items():
             state, began = self._since.get(name, ("", now))
             since[name] = (group.state, began if state == group.state else now)
             before = self._recorded.get(group.group, "")
             if group.state not in {before, group_states.UNKNOWN} and now - since[name][1] >= SETTLED_S:
-                events.append(self._event(group, before))
+                due.append((name, group, before))
         self._since = since
-        if events:
+        if due:
+            declared = standby.groups(ctx.state.expanded)
+            events = [self._event(group, before, declared.get(name)) for name, group, before in due]
             async with ctx.write_lock:
                 await change_events.commit(ctx, context.Change((), ctx.state), tuple(events))
             self._recorded |= {event.changed: event.now for event in events}
 
-    def _event(self, group: group_states.Group, before: str) -> records.Event:
+    def _event(
+        self, group: group_states.Group, before: str, declared: standby.StandbyGroup | None
+    ) -> records.Event:
+        instances = (one.role for one in declared.instances) if declared else ()
         return records.Event(
             self._ctx.clock.wall(), KIND, self._ctx.state.version, group.site, group.active_server,
             before, group.state, f"group {group.group}: {group.summary}", changed=group.group,
+            applications=applications.owners(self._ctx.state.document, *instances),
         )  # fmt: skip

@@ -48,6 +48,27 @@ class Snapshot(msgspec.Struct, frozen=True):
     numbers: tuple[int, int, int]
     """The numbers of ready, reachable and targeted servers."""
     servers: Mapping[names.ServerId, Server]
+    revision_applications: Mapping[names.Version, tuple[str, ...]] = {}
+    """The applications that each recent revision has changed."""
+    server_applications: Mapping[names.ServerId, tuple[str, ...]] = {}
+    """For each server that has not converged, the applications that its state affects."""
+
+    def applications_since(self, earlier: names.Version) -> tuple[str, ...]:
+        """Return the applications that have changed since an earlier version. One event stands for all revisions
+        between two snapshots.
+        """
+        changed = self.revision_applications.items()
+        return union(*(own for version, own in changed if earlier < version <= self.version))
+
+    @property
+    def applications(self) -> tuple[str, ...]:
+        """The applications that the active revision has changed."""
+        return self.revision_applications.get(self.version, ())
+
+
+def union(*groups: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the applications of several groups in sorted order."""
+    return tuple(sorted({name for group in groups for name in group}))
 
 
 class Journal:
@@ -106,15 +127,16 @@ def _events_between_snapshots(
 ) -> Iterator[views.Event]:
     if now.version != before.version:
         yield views.Event(
-            "", "revision", now.wall, now.version, rollout=now.rollout, author=now.author, message=now.message
-        )
+            "", "revision", now.wall, now.version, rollout=now.rollout, author=now.author, message=now.message,
+            applications=now.applications_since(before.version),
+        )  # fmt: skip
     yield from _server_events(before, now, reasons)
     if (now.rollout, now.state, now.numbers) != (before.rollout, before.state, before.numbers):
         ready, reachable, targeted = now.numbers
         previous_state = before.state if before.rollout == now.rollout else ""
         yield views.Event(
             "", "rollout", now.wall, now.version, before=previous_state, now=now.state, rollout=now.rollout,
-            ready=ready, reachable=reachable, asked=targeted,
+            ready=ready, reachable=reachable, asked=targeted, applications=now.applications,
         )  # fmt: skip
 
 
@@ -138,6 +160,7 @@ def _server_events(
             before="" if old is None else old.sync,
             now=str(convergence.Sync.PARKED) if new is None else new.sync,
             reason=reasons.get(server, ""),
+            applications=union(*(one.server_applications.get(server, ()) for one in (before, now))),
         )  # fmt: skip
 
 

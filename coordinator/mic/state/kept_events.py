@@ -42,6 +42,8 @@ class Log:
         self._count = 0
         self._servers: dict[str, str] = {}
         self._unwell: set[str] = set()
+        self._affected: dict[str, tuple[str, ...]] = {}
+        """The applications of the last event of each server that has not converged. Its next event concerns them too."""
         self._revision = names.NO_VERSION
         self._rollout = (names.NO_VERSION, "")
         for batch in kept:
@@ -67,7 +69,7 @@ class Log:
         for event in batch[1]:
             match event.kind:
                 case "server":
-                    self._note(event.server, event.now)
+                    self._note(event.server, event.now, event.applications)
                 case "revision":
                     self._revision = event.version
                 case "rollout":
@@ -91,8 +93,9 @@ class Log:
             expired_batches.append(first)
         return tuple(expired_batches)
 
-    def _note(self, server: str, state: str) -> None:
+    def _note(self, server: str, state: str, applications: tuple[str, ...]) -> None:
         self._servers[server] = state
+        self._affected[server] = () if state == _WELL else applications
         (self._unwell.discard if state == _WELL else self._unwell.add)(server)
 
     @property
@@ -119,16 +122,20 @@ class Log:
         if now.version != self._revision:
             new_events.append(
                 records.Event(
-                    now.wall, "revision", now.version, author=now.author, message=now.message, changed=changed
+                    now.wall, "revision", now.version, author=now.author, message=now.message, changed=changed,
+                    applications=now.applications_since(self._revision),
                 )
-            )
+            )  # fmt: skip
         new_events += self._server_events(now, reasons)
         if now.state and now.state != _RUNNING and not self._has_recorded_rollout_end(now):
             summary = wording.format_servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
             new_events.append(
-                records.Event(now.wall, "rollout", now.version, before=before, now=now.state, reason=summary)
-            )
+                records.Event(
+                    now.wall, "rollout", now.version, before=before, now=now.state, reason=summary,
+                    applications=now.applications,
+                )
+            )  # fmt: skip
         return tuple(new_events)
 
     def _has_recorded_rollout_end(self, now: event_log.Snapshot) -> bool:
@@ -151,9 +158,11 @@ class Log:
             return
         for server, one in sorted(moved.items(), key=lambda pair: pair[1].name):
             before = self._servers.get(one.name, "")
+            affected = now.server_applications.get(server, ()), self._affected.get(one.name, ())
             yield records.Event(
-                now.wall, "server", now.version, one.site, one.name, before, one.sync, reasons.get(server, "")
-            )
+                now.wall, "server", now.version, one.site, one.name, before, one.sync, reasons.get(server, ""),
+                applications=event_log.union(*affected),
+            )  # fmt: skip
 
     def _site_summary_events(
         self, now: event_log.Snapshot, moved: Mapping[names.ServerId, event_log.Server]
@@ -162,9 +171,9 @@ class Log:
         still remembers the state of each server.
         """
         counts: dict[names.SiteName, Counter[str]] = {}
-        for one in moved.values():
+        for server, one in moved.items():
             counts.setdefault(one.site, Counter())[one.sync] += 1
-            self._note(one.name, one.sync)
+            self._note(one.name, one.sync, now.server_applications.get(server, ()))
         for site, by_state in sorted(counts.items()):
             summary = states.format_counts(dict(sorted(by_state.items())))
             yield records.Event(now.wall, "site", now.version, site, reason=summary)

@@ -276,6 +276,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     """A one-line summary of what the revision changed."""
     trace: str = ""
     """The id of the trace in which the revision was applied."""
+    applications: tuple[str, ...] = ()
+    """The applications that the event concerns, or nothing if it concerns the whole system."""
 
 
 class Trace(msgspec.Struct, frozen=True, array_like=True):

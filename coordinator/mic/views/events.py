@@ -12,6 +12,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import base, views
+from coordinator.config import applications
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
@@ -19,6 +20,7 @@ from coordinator.mic.request import context, long_poll, program_output, rollout
 from coordinator.mic.state import event_log
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
+from coordinator.propagation.protocol import by_application, messages
 
 POLL_INTERVAL_S = 0.25  # observing 10,000 servers takes a few ms
 
@@ -79,7 +81,31 @@ def take_snapshot(
         (0, 0, 0) if now is None else (now.ready, now.reachable, now.asked),
         servers,
     )
+    if current.document.applications:
+        snapshot = msgspec.structs.replace(
+            snapshot,
+            revision_applications={one.version: one.applications for one in current.rollouts.values()},
+            server_applications={server: _affected_applications(ctx, server) for server in reasons},
+        )
     return snapshot, reasons
+
+
+def _affected_applications(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, ...]:
+    """Return the applications that keep a server from converging. If the server is offline, or if its ack singles out no
+    application, return all applications that have roles on it.
+    """
+    facts = ctx.convergence.facts[server]
+    roles = ctx.state.expanded.by_server.get(ctx.convergence.targets[server].name, ())
+    hosted = applications.owners(ctx.state.document, *(placed.name for placed in roles))
+    if not facts.links or facts.ack is None:
+        return hosted
+    acks = ((name, by_application.ack_for_applications(facts.ack, (name,))) for name in hosted)
+    unready = tuple(
+        name
+        for name, ack in acks
+        if ack.roles or ack.code or ack.awaited_revision or ack.level is not messages.Level.READY
+    )
+    return unready or hosted
 
 
 async def wait_for_events(

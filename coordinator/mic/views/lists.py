@@ -17,7 +17,7 @@ from coordinator import role as role_contract
 from coordinator.apitypes import base, views
 from coordinator.config import applications, expansion, references, selection
 from coordinator.mic.artifacts import usage
-from coordinator.mic.request import context, health, visibility
+from coordinator.mic.request import context, health, tracks, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
 from coordinator.mic.views import machines, placement_index, site_details, status
@@ -117,7 +117,8 @@ def _view_with_machine_facts(ctx: context.RequestContext, server: names.ServerId
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
-    return selection.Selector(request.site, request.server, request.label, request.like)
+    application = request.application if isinstance(request, views.Roles) else ""
+    return selection.Selector(request.site, request.server, request.label, request.like, application)
 
 
 def _unmatched_selectors(
@@ -201,7 +202,10 @@ def _condition(
 
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
-    """Return one page of the matching roles, and the number of matching roles by type and state."""
+    """Return one page of the matching roles, and the number of matching roles by type and state. Raises
+    `NotFoundError` for an unknown application.
+    """
+    tracks.context_for_application(ctx, request.application)
     uses: dict[tuple[str, ...], usage.RoleUsage] = {
         (use.server, use.role): use for use in await usage.role_usages(ctx)
     }
@@ -237,6 +241,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
         next_cursor,
         versions,
         _unmatched_selectors(ctx, caller, request),
+        request.application or msgspec.UNSET,
     )
 
 

@@ -2,11 +2,13 @@
 `last_seen` appends to the log.
 """
 
+import msgspec
+
 from coordinator import names
 from coordinator.apitypes import views
 from coordinator.config import selection, topology
 from coordinator.mic.config import revision_changes
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.state import kept_events, keys, records
 from coordinator.support import name_lists
 
@@ -27,7 +29,10 @@ async def load_event_log(ctx: context.RequestContext) -> kept_events.Log:
 async def list_events(
     ctx: context.RequestContext, _caller: context.Caller, request: views.PastEvents
 ) -> views.PastEventsView:
-    """Return the newest events that match the request, ordered from oldest to newest."""
+    """Return the newest events that match the request, ordered from oldest to newest. Raises `NotFoundError` for an
+    unknown server or application.
+    """
+    tracks.context_for_application(ctx, request.application)
     stored_log = await load_event_log(ctx)
     limit = min(max(request.limit, 1), PAGE)
     matches: list[views.Event] = []
@@ -38,12 +43,12 @@ async def list_events(
         if request.before and number >= request.before:
             continue
         match = await _filter_event(ctx, request, event)
-        if match is None:
+        if match is None or not (view := _view(number, match)).concerns(request.application):
             continue
         if len(matches) == limit:
             next_cursor = int(matches[-1].id)
             break
-        matches.append(_view(number, match))
+        matches.append(view)
     for server in name_lists.split(request.server):
         if not any(one.server == server for one in matches):
             await revision_changes.require_known_server(
@@ -55,6 +60,7 @@ async def list_events(
         next_cursor,
         first,
         selection.unmatched(ctx.state.document, selection.Selector(site=request.site)),
+        request.application or msgspec.UNSET,
     )
 
 
@@ -106,6 +112,7 @@ def _with_summary(event: records.Event, changed: str) -> records.Event:
         message=event.message,
         changed=changed,
         trace=event.trace,
+        applications=event.applications,
     )
 
 
@@ -113,5 +120,5 @@ def _view(number: int, event: records.Event) -> views.Event:
     return views.Event(
         str(number), event.kind, event.wall, event.version, site=event.site, server=event.server,
         before=event.before, now=event.now, reason=event.reason, author=event.author, message=event.message,
-        changed=event.changed, trace=event.trace,
+        changed=event.changed, trace=event.trace, applications=event.applications,
     )  # fmt: skip

@@ -535,6 +535,7 @@ class Transaction:
                 message=record.message if changed else "",
                 changed=changed,
                 trace=trace.trace if trace is not None and changed else "",
+                applications=record.applications,
             )
         )
 
