@@ -47,6 +47,11 @@ class Fault(faults.Finding, frozen=True):
     caret: int = 0
     """The column in `text` at which the error or warning starts, counted from 1."""
 
+    def as_line(self, *, with_position: bool) -> str:
+        """Format the warning for `Applied.warnings`."""
+        position = f" ({self.file}:{self.line})" if with_position and self.file else ""
+        return f"{self.rule}: {self.message}{position}"
+
 
 class Problem(msgspec.Struct, frozen=True):
     """A rejected or failed request. The HTTP API returns it as an RFC 9457 problem document."""
@@ -90,11 +95,15 @@ class Uploaded(msgspec.Struct, frozen=True):
 
 class Validate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     files: tuple[File, ...]
+    application: str = ""
+    """Validate the active document with this application's section from `files`, as in `Apply.application`."""
 
 
 class Validated(msgspec.Struct, frozen=True):
     valid: bool
     findings: tuple[Fault, ...]
+    application: str | msgspec.UnsetType = msgspec.UNSET
+    """The application that the request named, which confirms that the response is limited to that application."""
 
 
 class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):

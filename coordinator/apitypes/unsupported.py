@@ -12,11 +12,14 @@ import msgspec
 
 
 class Code(enum.StrEnum):
-    """The part of a request that the receiver does not support: the URL path, the operation or a field."""
+    """The part of a request that the receiver does not support: the URL path, the operation, a field or a query
+    parameter.
+    """
 
     PATH = "unknown_path"
     OPERATION = "unknown_operation"
     FIELD = "unknown_field"
+    PARAMETER = "unknown_parameter"
 
 
 class Unsupported(msgspec.Struct, frozen=True):
@@ -24,13 +27,14 @@ class Unsupported(msgspec.Struct, frozen=True):
 
     code: Code
     name: str = ""
-    """The unknown URL path or the name of the unknown field. It is empty for an unknown operation."""
+    """The unknown URL path or the name of the unknown field or parameter. It is empty for an unknown operation."""
 
 
 _TEXTS = {
     Code.PATH: re.compile(r"\Athere is nothing at (/api/.*)", re.DOTALL),
     Code.OPERATION: re.compile(r"\Ano such verb()"),
     Code.FIELD: re.compile(r"unknown field `([^`]*)"),
+    Code.PARAMETER: re.compile(r"\Aunknown parameter '([^']*)"),
 }
 
 

@@ -76,20 +76,42 @@ def relocate_findings(
     other: _Files,
     wanted: Collection[str],
 ) -> tuple[findings.Finding, ...]:
-    """Move the errors and warnings about the result of `with_sections` to the files that the user knows. Those outside
-    the `wanted` sections refer to `base`, whose file names get the suffix "(active document)".
+    """Move the errors and warnings about a combination of two documents to the files that the user knows. Those in the
+    `wanted` sections, of which `default` is everything outside the applications, refer to `other`. The rest refer to
+    `base`, whose file names get the suffix "(active document)".
     """
     reported = tuple(reported)
-    if not reported:
-        return ()
+    if not any(finding.file for finding in reported) or tuple(combined) == tuple(other):
+        return reported
     result, old, new = (_Positions(tuple(files)) for files in (combined, base, other))
-    moved = []
-    for finding in reported:
-        is_given = finding.path[:1] == (KEY,) and any(name in wanted for name in finding.path[1:2])
-        place = (new if is_given else old).map_finding_position(finding, result)
-        file = place.file if is_given else f"{place.file} (active document)"
-        moved.append(msgspec.structs.replace(finding, file=file, line=place.line, column=place.column))
-    return tuple(moved)
+
+    def relocate(finding: findings.Finding) -> findings.Finding:
+        is_in_section = len(finding.path) > 1 and finding.path[0] == KEY
+        if (finding.path[1] if is_in_section else applications.DEFAULT) in wanted:
+            return section_index.at_position(finding, new.map_finding_position(finding, result))
+        moved = section_index.at_position(finding, old.map_finding_position(finding, result))
+        return msgspec.structs.replace(moved, file=f"{moved.file} (active document)")
+
+    return tuple(relocate(finding) if finding.file else finding for finding in reported)
+
+
+def locate_finding(finding: findings.Finding, files: _Files, path: findings.Path) -> findings.Finding:
+    """Return an error or warning with the position of a path in some files, or of the nearest key above that path."""
+    return section_index.at_position(finding, _Positions(tuple(files)).position(path))
+
+
+def missing_section_error(origin: str, application: str, declared: Collection[str]) -> errors.UsageError:
+    """Return the error for a document that lacks an application's section. `origin` names the document."""
+    known = sorted(declared)
+    otherwise = (
+        f"it declares {', '.join(known)}"
+        if known
+        else "put the application's settings under `applications:` and its name"
+    )
+    return errors.UsageError(
+        f"{origin} has no section {KEY}.{application[:64]}",
+        hint=findings.suggest(application[:64], known, otherwise),
+    )
 
 
 class _Positions:

@@ -22,6 +22,15 @@ KEY = "applications"
 Files = tuple[tuple[str, str], ...]
 
 
+class UnreadableError(errors.UsageError):
+    """A file cannot be divided into sections. `finding` has the cause and its position."""
+
+    def __init__(self, finding: findings.Finding) -> None:
+        position = positions.Position(finding.file, finding.line, finding.column)
+        super().__init__(f"{position}: {finding.message}", hint=finding.hint)
+        self.finding = finding
+
+
 class EntryLineRange(msgspec.Struct, frozen=True):
     """The lines of one entry of a map in block style. Lines count from 0, and `end` is the first line after the entry."""
 
@@ -96,15 +105,19 @@ def build(files: Files) -> Index:
     whole: dict[str, Any] = {}
     for _, _, part in parsed:
         if not isinstance(part.value.get(KEY), dict | None):
-            raise errors.UsageError(
-                f"{part.position((KEY,))}: `{KEY}` must be a map",
-                hint="write the name of each application as a key",
-            )
+            hint = "write the name of each application as a key"
+            finding = findings.Finding("S01", "error", (KEY,), f"`{KEY}` must be a map", hint)
+            raise UnreadableError(at_position(finding, part.position((KEY,))))
         for key, value in data_with_spelling(part).items():
             whole[key] = whole[key] | value if isinstance(whole.get(key), dict) else value
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
     return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest))
+
+
+def at_position(finding: findings.Finding, position: positions.Position) -> findings.Finding:
+    """Return an error or warning with another position."""
+    return msgspec.structs.replace(finding, file=position.file, line=position.line, column=position.column)
 
 
 def _decode(name: str, text: str) -> str:
@@ -119,9 +132,7 @@ def _decode(name: str, text: str) -> str:
 
 def _raise_first_error(collector: findings.Findings) -> None:
     if failed := [one for one in collector.result() if one.severity == "error"]:
-        first = min(failed, key=lambda one: (one.line, one.column))
-        place = positions.Position(first.file, first.line, first.column)
-        raise errors.UsageError(f"{place}: {first.message}", hint=first.hint)
+        raise UnreadableError(min(failed, key=lambda one: (one.line, one.column)))
 
 
 def _with_spelling(value: Any, mark: Any) -> Any:  # noqa: ANN401 plain data, and a mark of the same shape

@@ -31,7 +31,7 @@ from coordinator.mic.rollout.planning import conditions, guards
 from coordinator.mic.rollout.reports import combined_responses
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
-from coordinator.mic.rollout.tracks import composition, request, routing
+from coordinator.mic.rollout.tracks import composition, request, routing, section_files
 from coordinator.support import trace_context, wording
 
 
@@ -40,7 +40,8 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
     invalid options, `RefusedError` if a rule forbids the change, and `ConflictError` if it conflicts with another
     change.
     """
-    return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
+    async with section_files.locate_errors(ctx, arguments.application, arguments.source):
+        return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
 
 
 async def rollback(
@@ -256,8 +257,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         change, document = await _document_from_history(ctx, change)
     else:
         document = await _load_pinned_document(ctx, change.source)
-    parts = await routing.parts(ctx, caller, change, document)
-    plans = [await _plan(caller, part, arguments) for part in parts]
+    async with section_files.locate_errors(ctx, change.application, change.source):
+        parts = await routing.parts(ctx, caller, change, document)
+        plans = [await _plan(caller, part, arguments) for part in parts]
     if not tracks.application_names(ctx.state):
         return plans[0]
     planned = plans[0]

@@ -8,6 +8,7 @@ all staged releases, of which at most one may change the shared part.
 from collections.abc import Collection, Iterable
 
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
@@ -15,6 +16,7 @@ from coordinator.config import (
     application_parts,
     applications,
     expansion,
+    findings,
     model,
     release_labels,
     secret_references,
@@ -81,25 +83,36 @@ async def compile_source(ctx: context.RequestContext, texts: _Texts) -> _Prepare
 async def with_section(
     ctx: context.RequestContext, current: _Texts, given: _Texts, application: str
 ) -> _Prepared:
-    """Compile the source `current` with one section from the source `given`. Raises `InvalidError` if the result has
-    errors, which point into the files that the user knows.
+    """Compile the source `current` with one section from the source `given`, without pinning its artifacts. Raises
+    `InvalidError` if the result has errors. The errors and the warnings point into the files that the user knows.
     """
     texts = await splice_sections(current, given, (application,))
-    try:
-        return await compile_source(ctx, texts)
-    except document_source.InvalidError as error:
-        if application == SHARED:
-            raise
-        reading = await document_source.parse_and_validate(
-            ctx, [base.File(one.name, one.text) for one in texts]
-        )
+
+    async def relocate(reported: tuple[base.Fault, ...]) -> tuple[base.Fault, ...]:
         files = _name_text_pairs(texts), _name_text_pairs(current), _name_text_pairs(given)
         located = await anyio.to_thread.run_sync(
-            application_sections.relocate_findings, reading.findings, *files, (application,)
+            application_sections.relocate_findings, reported, *files, (application,)
         )
-        if located:
-            error.findings = document_source.to_api_faults(located, dict(_name_text_pairs(given)))
+        return document_source.to_api_faults(located, dict(files[2]))
+
+    source = base.Source(files=tuple(base.File(text.name, text.text) for text in texts))
+    try:
+        result = await document_source.prepare_document(ctx, source)
+    except document_source.InvalidError as error:
+        error.findings = await relocate(error.findings)
         raise
+    return (
+        msgspec.structs.replace(result, warnings=await relocate(result.warnings))
+        if result.warnings
+        else result
+    )
+
+
+async def locate_finding(finding: findings.Finding, texts: _Texts, path: findings.Path) -> base.Fault:
+    """Return an error or warning with the position and the source line of a path in some files."""
+    files = _name_text_pairs(texts)
+    located = await anyio.to_thread.run_sync(application_sections.locate_finding, finding, files, path)
+    return document_source.to_api_faults([located], dict(files))[0]
 
 
 async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
@@ -184,8 +197,8 @@ async def validate_combination(
 ) -> _Prepared:
     """Return a combined document with its source files. Raises `OverlapError` if the document is invalid."""
     result = await document_source.prepare_generated(ctx, document, texts)
-    findings = await document_source.validate_flat_document(ctx, result.document)
-    if error := next((finding for finding in findings if finding.severity == "error"), None):
+    reported = await document_source.validate_flat_document(ctx, result.document)
+    if error := next((finding for finding in reported if finding.severity == "error"), None):
         raise merging.OverlapError(f"their combination is invalid: {error.message}")
     return result
 

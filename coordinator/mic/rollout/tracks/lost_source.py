@@ -31,24 +31,25 @@ async def with_section(ctx: context.RequestContext, application: str, given: _Te
     active, revision = await secret_pins.active_document(ctx), await kept_source.last_source_revision(ctx)
     last = await kept_source.files_of_revision(ctx, revision) if revision else ()
     if application == composition.SHARED:
-        return await composition.with_section(
-            ctx, await _with_active_sections(ctx, last, given), given, application
-        )
+        sections = await _with_active_sections(ctx, last, given)
+        return await pinning.resolve(ctx, await composition.with_section(ctx, sections, given, application))
     stored, whole = await _compile(ctx, last), await _compile(ctx, given)
     fitting = [one for one in (stored, whole) if one is not None and _has_same_layout(active, one)]
     if not fitting:
         raise _lost_error("and no other source has its servers and applications")
     current = [one for one in fitting if application not in await _outdated_applications(active, one)]
     basis = current[0] if current else fitting[-1]
-    texts = await composition.splice_sections(basis.texts, given, (application,))
-    compiled = await document_source.prepare_document(ctx, _as_request(texts))
+    compiled = await composition.with_section(ctx, basis.texts, given, application)
     result = await _with_roles_of(ctx, active, compiled, application)
     for candidate in filter(None, (compiled, whole)):
         if await merging.source_matches_document(candidate, result.document):
             return await pinning.resolve(ctx, candidate)
     origin = f"revision {revision}" if basis is stored else "your file"
+    located = tuple(warning for warning in compiled.warnings if warning.file)
     return document_source.with_warning(
-        await pinning.resolve(ctx, msgspec.structs.replace(result, generated=compiled.generated)),
+        await pinning.resolve(
+            ctx, msgspec.structs.replace(result, generated=compiled.generated, warnings=located)
+        ),
         f"the active revision has no source files, so {application} is compiled with the sites and shared variables of "
         f"{origin}; check that the plan shows only your change",
         _APPLY_WHOLE,

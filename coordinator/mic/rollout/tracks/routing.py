@@ -11,7 +11,10 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
+from coordinator.config import findings
 from coordinator.config.changes import application_changes, diff, transition
+from coordinator.config.reading import application_sections
+from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
@@ -53,6 +56,23 @@ async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
+    return [_with_warnings_of(part, requested) for part in await _divide(ctx, caller, change, requested)]
+
+
+def _with_warnings_of(part: ReleasePart, origin: _Prepared) -> ReleasePart:
+    """Give a part the warnings about the user's files. Its own ones point into a source that was combined for it."""
+    if part.document is origin:
+        return part
+    warnings = (
+        *(one for one in origin.warnings if one.file),
+        *(one for one in part.document.warnings if not one.file),
+    )
+    return msgspec.structs.replace(part, document=msgspec.structs.replace(part.document, warnings=warnings))
+
+
+async def _divide(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+) -> list[ReleasePart]:
     if not tracks.application_names(ctx.state):
         return [ReleasePart(ctx, change, requested)]
     active, joint = await secret_pins.active_document(ctx), ctx.state.latest_rollout.in_progress
@@ -147,7 +167,8 @@ async def rebase_part(ctx: context.RequestContext, part: ReleasePart, earlier: _
     if part.document.digest == earlier.digest:
         return msgspec.structs.replace(part, document=active)
     texts = await composition.splice_sections(active.texts, part.document.texts, part.change.sections)
-    return msgspec.structs.replace(part, document=await composition.compile_source(ctx, texts))
+    rebased = msgspec.structs.replace(part, document=await composition.compile_source(ctx, texts))
+    return _with_warnings_of(rebased, part.document)
 
 
 def _system_wide_parts(
@@ -352,14 +373,12 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
         return await lost_source.with_roles_of_revision(ctx, application, source.revision)
     declared = await composition.declared_applications(given)
     if application != _SHARED and application not in declared:
-        where = f"revision {source.revision}" if source.revision else "the document"
-        raise errors.UsageError(
-            f"{where} has no section applications.{application[:64]}",
-            hint=f"it declares {', '.join(sorted(declared))}" if declared else "it declares no applications",
-        )
+        origin = given[0].name if len(given) == 1 else "the document"
+        origin = f"revision {source.revision}" if source.revision else origin
+        raise application_sections.missing_section_error(origin, application, declared)
     if not has_source:
         return await lost_source.with_section(ctx, application, given)
-    result = await composition.with_section(ctx, current, given, application)
+    result = await pinning.resolve(ctx, await composition.with_section(ctx, current, given, application))
     staged = (
         await kept_source.files_of_revision(ctx, ctx.state.prepared.record.revision)
         if ctx.state.prepared
@@ -371,8 +390,9 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
     if source.revision or not (ignored := ignored - {application}):
         return result
     names = ", ".join("the part outside `applications`" if one == _SHARED else one for one in sorted(ignored))
-    return document_source.with_warning(
-        result,
-        f"only the section of {application} is applied, although the file also differs in: {names}",
-        "",
+    message = f"only the section of {application} is applied, although the file also differs in: {names}"
+    path = () if _SHARED in ignored else ("applications", min(ignored))
+    warning = await composition.locate_finding(
+        findings.Finding("S01", "warning", ("schema",), message), given, path
     )
+    return msgspec.structs.replace(result, warnings=(*result.warnings, warning))
