@@ -20,7 +20,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, programs, views
-from coordinator.cli import completion, exits, options, session
+from coordinator.cli import application_filter, completion, exits, options, session
 from coordinator.cli.output import condition_text
 from coordinator.client import api_client
 from coordinator.config import findings, model, selection
@@ -54,13 +54,14 @@ class Target(msgspec.Struct, frozen=True):
 
 def selector_options(command: Callable[..., int]) -> Callable[..., int]:
     """Add the options `--site`, `--on`, `--label` and `--like` to a command. The command receives their values
-    together in the parameter `selector`.
+    together in the parameter `selector`, which also has the value of `--app` if the command has that option.
     """
 
     @functools.wraps(command)
     def with_selector(**given: Any) -> int:  # noqa: ANN401 click's options
         site, server, labels, like = (given.pop(name) for name in ("site", "on", "label", "like"))
-        return command(selector=selection.Selector(site, server, ",".join(labels), like), **given)
+        selector = selection.Selector(site, server, ",".join(labels), like, given.pop("application", ""))
+        return command(selector=selector, **given)
 
     return options.combine(*_OPTIONS)(with_selector)
 
@@ -75,7 +76,9 @@ def fetch_all_pages(
     entries: list[Any] = []
     while True:
         encoded = urllib.parse.urlencode({key: value for key, value in query.items() if value})
-        page = client.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?{encoded}")).as_(dict[str, Any])
+        with application_filter.explain_rejection():
+            page = client.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?{encoded}")).as_(dict[str, Any])
+        application_filter.require_confirmed(selector.application, page.get("application"))
         entries += page[kind]
         query["after"] = str(page.pop("next", ""))
         if not query["after"]:
@@ -150,7 +153,7 @@ def select_roles(
     The result follows the order of `words`. Roles that match the same word are sorted by site and server. If
     `role_type` is given, a pattern matches only roles of that type. Otherwise, a pattern matches every role except
     Tiercast's own roles. Raises `NotFoundError` with a suggestion if the result is empty, or if a name or pattern
-    matches nothing in the whole system.
+    matches nothing in the whole system, or in the selected application.
     """
     require_known_names(client, selector)
     rows = _roles(client, selector)
@@ -166,10 +169,11 @@ def select_roles(
                 matched[row.role] = target
     if not matched:
         raise no_match_error(client, selector, words, role_type)
+    everywhere = selection.Selector(application=selector.application)
     for word in words:
         if not _matching(rows, word, role_type):
-            if not _matching(_roles(client, selection.Selector()), word, role_type):
-                raise no_match_error(client, selection.Selector(), (word,), role_type)
+            if not _matching(_roles(client, everywhere), word, role_type):
+                raise no_match_error(client, everywhere, (word,), role_type)
             session.current().message(
                 f"warning: {no_match_error(client, selector, (word,), role_type).message}"
             )
@@ -221,7 +225,9 @@ def no_match_error(
         )
     known = [row.role for row in _roles(client, selector) if _matches_role_type(row, role_type)]
     noun = role_type or "role"
-    scope = "" if selector == selection.Selector() else " on the selected servers"
+    scope = f" of the application {selector.application}" if selector.application else ""
+    if selector != selection.Selector(application=selector.application):
+        scope += " on the selected servers"
     otherwise = (
         f"the {noun}s{scope} are {wording.listing(known)}"
         if known

@@ -14,7 +14,7 @@ from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import past_events, status
-from coordinator.cli.output import printing
+from coordinator.cli.output import printing, releases
 from coordinator.client import api_client
 from coordinator.support import states
 
@@ -55,10 +55,19 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
     metavar="ID",
     help="With -f, start with the first event after the event that has this ID.",
 )
+@options.application("Omit the events that concern only other applications.")
 @options.connection_and_on_options
 @printing.output_option("table", "json")
 def events(  # noqa: PLR0913 one parameter per option
-    since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool
+    since: float | None,
+    site: str,
+    limit: int,
+    after: str,
+    on: str,
+    form: str,
+    *,
+    follow: bool,
+    application: str = "",
 ) -> int:
     """Show events, such as new revisions, finished rollouts, and failures and recoveries of servers and jobs.
 
@@ -72,28 +81,33 @@ def events(  # noqa: PLR0913 one parameter per option
                 hint="to list past events, use --since, as in `tiercast events --since 8h`",
             )
         oldest = 0 if since is None else int(console.clock.wall() - since)
-        return past_events.print_events(console, form, on, {"since": oldest, "site": site, "limit": limit})
+        query = {"since": oldest, "site": site, "limit": limit, "application": application}
+        return past_events.print_events(console, form, on, query)
     if on or site or since is not None:
         raise errors.UsageError(
             "-f cannot be combined with --since, --site or --on",
             hint="omit -f to filter past events, as in `tiercast events --since 8h --on n7`",
         )
     console.server = console.server or console.named
-    printer = _EventPrinter(console, form, after)
+    if (
+        application
+    ):  # all clients share one stream, so this request checks the name and the coordinator's version
+        past_events.fetch(console, {"application": application, "limit": 1})
+    printer = _EventPrinter(console, form, after, application)
     try:
         with console.streaming():
             printer.follow(console.client())
     except KeyboardInterrupt:
-        console.message(
-            f"to resume: tiercast events -f --after {printer.last}" if printer.last else "interrupted"
-        )
+        command = f"tiercast events -f{releases.app_option_text((application,))} --after {printer.last}"
+        console.message(f"to resume: {command}" if printer.last else "interrupted")
         return exits.Exit.INTERRUPTED
 
 
 class _EventPrinter:
     """Prints the event stream, and remembers the ID of the last event so that it can resume after a reconnect."""
 
-    def __init__(self, console: session.Session, form: str, after: str) -> None:
+    def __init__(self, console: session.Session, form: str, after: str, application: str) -> None:
+        self._application = application
         self._console = console
         self._form = form
         self.last = after
@@ -141,6 +155,8 @@ class _EventPrinter:
         self._console.message(session.clean(status.plain_headline(view)))
 
     def _print(self, data: bytes) -> None:
+        if self._application and not msgspec.json.decode(data, type=views.Event).concerns(self._application):
+            return
         if self._form == "json":
             self._console.say(data.decode())
         else:

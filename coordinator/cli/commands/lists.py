@@ -119,6 +119,7 @@ def _print_nodes(console: session.Session, form: str, whole: dict[str, Any], vie
 
 @click.command()
 @options.selector_option("--type", "kind", metavar="TYPE", help="Show only roles of this type.")
+@options.application("Show only the roles of this application.")
 @options.system
 @printing.output_option("table", "wide", "json", "yaml", "name")
 @fleet.selector_options

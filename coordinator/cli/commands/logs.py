@@ -31,6 +31,7 @@ _BUFFERED = 'a Python program buffers its output unless you set `environment: {P
     epilog=options.examples(
         "tiercast logs web1 --since 1h",
         "tiercast logs 'web*' --site north -f",
+        "tiercast logs --app signs --site north",
         "tiercast logs web1 --previous",
         "tiercast logs web1 --tail 20 -o json",
     )
@@ -47,6 +48,7 @@ _BUFFERED = 'a Python program buffers its output unless you set `environment: {P
     is_flag=True,
     help="Print the output of the program's previous run, for example after a crash.",
 )
+@options.application("Select only the roles of this application.")
 @options.system
 @printing.output_option("table", "plain", "json")
 @fleet.selector_options
@@ -128,10 +130,13 @@ def _select(
     """Return two lists: all selected roles, and the selected roles whose servers are not known to be offline."""
     names = [word for word in words if not fleet.is_pattern(word)]
     one_server = not fleet.is_pattern(selector.server) and "," not in selector.server
-    if len(names) == len(words) and one_server and selector == selection.Selector(server=selector.server):
+    everywhere = selection.Selector(application=selector.application)
+    if len(names) == len(words) and one_server and everywhere == msgspec.structs.replace(selector, server=""):
+        if selector.application:
+            fleet.select_roles(client, names, everywhere)  # rejects the roles of other applications
         targets = [fleet.Target(name, selector.server, "", "") for name in names]
         return targets, targets
-    for name in names:
+    for name in () if selector.application else names:
         fleet.describe_role(client, name)  # reports a mistyped name
     selected = fleet.select_roles(client, words, selector)
     return selected, offline.filter_reachable(client, selected, selector)

@@ -6,26 +6,28 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator.apitypes import views
-from coordinator.cli import empty_list, exits, options, session
+from coordinator.cli import application_filter, empty_list, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import states
 
 
+def fetch(console: session.Session, parameters: Mapping[str, object]) -> views.PastEventsView:
+    """Return the stored events that match some query parameters. Empty parameters are omitted."""
+    query = urllib.parse.urlencode({name: value for name, value in parameters.items() if value})
+    with application_filter.explain_rejection():
+        answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/past-events?{query}"))
+    view = answer.as_(views.PastEventsView)
+    application_filter.require_confirmed(str(parameters.get("application", "")), view.application)
+    return view
+
+
 def print_events(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:
     """Print the stored events of the server named `on`, or of all servers if `on` is empty. `wanted` holds the
     other query parameters, such as the site and the limit.
     """
-
-    def ask(server: str) -> views.PastEventsView:
-        query = urllib.parse.urlencode(
-            {name: value for name, value in (*wanted.items(), ("server", server)) if value}
-        )
-        path = f"{api_client.CFG}/past-events?{query}"
-        return console.client().call(api_client.Ask(path=path)).as_(views.PastEventsView)
-
-    view = options.call_with_server(console, on, ask)
+    view = options.call_with_server(console, on, lambda server: fetch(console, {**wanted, "server": server}))
     selector = selection.Selector(site=str(wanted.get("site") or ""))
     empty_list.report_unknown_names(console, console.client(), selector, is_empty=not view.events)
     if form == "json":

@@ -25,6 +25,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
     epilog=options.examples(
         "tiercast restart web1",
         "tiercast restart 'web*' --site north --at-once 2",
+        "tiercast restart --app signs --site north",
         "tiercast restart --like shop --label region=west --dry-run",
     )
 )
@@ -34,6 +35,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
 @click.option("--dry-run", is_flag=True, help="Show the order of the restarts without restarting anything.")
 @click.option("--timeout", type=options.Duration(), default="10m", show_default=True,
               help="Wait this long for each role to become ready. A long stop does not count.")  # fmt: skip
+@options.application("Select only the roles of this application.")
 @options.system
 @fleet.selector_options
 @yes_option.accepted

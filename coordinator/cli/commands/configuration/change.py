@@ -83,6 +83,8 @@ class ChangeSubmitter:
         """
         known = None if choice.yes else planned
         self._seen = f"{known.text}\n{findings.lines(known.findings, {})}" if known else ""
+        for finding in known.findings if known else ():
+            self._seen += f"\nwarning {finding.as_line(with_position=True)}"
         self._console = console
         self._client = client
         self._choice = choice

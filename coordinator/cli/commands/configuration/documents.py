@@ -1,5 +1,5 @@
-"""The commands that work on document files. `validate`, `compile`, `fmt` and `schema` need no system, and `upload`
-saves a draft on the coordinator.
+"""The commands that work on document files. `compile`, `fmt` and `schema` need no system, `validate` needs one only
+for an application's section, and `upload` saves a draft on the coordinator.
 """
 
 import click
@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.cli import exits, options, session, sources
+from coordinator.cli import application_filter, exits, options, session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.client import api_client
@@ -27,15 +27,21 @@ class ValidationOutput(msgspec.Struct, frozen=True):
     findings: tuple[faults.Finding, ...]
 
 
-@click.command()
+@click.command(
+    epilog=options.examples("tiercast validate system/", "tiercast validate --app signs signs.yaml")
+)
 @FILES
+@options.application("Check this application's section together with the rest of the active document.")
+@options.system
 @printing.output_option("table", "json", "yaml")
-def validate(files: tuple[str, ...], form: str) -> int:
-    """Report all errors of a document, without contacting a server.
+def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
+    """Report all errors of a document. The command contacts the system only if you pass --app.
 
     FILES can be one or more files, a folder, or - for standard input.
     """
     console = session.current()
+    if application:
+        return _validate_section(console, files, application, form)
     result = reading.check(sources.read(files), console.catalogue(), defaults.compile_target_system(console))
     body = msgspec.json.encode(ValidationOutput(result.valid, result.findings))
     structured = printing.format_structured(form, body)
@@ -43,6 +49,26 @@ def validate(files: tuple[str, ...], form: str) -> int:
     if result.uses_defaults:
         console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
+
+
+def _validate_section(console: session.Session, files: tuple[str, ...], application: str, form: str) -> int:
+    """Let the coordinator compile an application's section as `apply --app` would, and print the result."""
+    try:
+        body = msgspec.json.encode({"files": sources.files(files), "application": application})
+    except findings.InvalidError as error:  # a file is not text
+        is_valid, reported = False, error.findings
+    else:
+        headers = {"Content-Type": api_client.JSON}
+        request = api_client.Ask(method="POST", path=f"{api_client.CFG}/validate", body=body, headers=headers)
+        with application_filter.explain_rejection():
+            result = console.client().call(request).as_(base.Validated)
+        application_filter.require_confirmed(application, result.application)
+        is_valid, reported = result.valid, result.findings
+    warning_suffix = f", {printing.count(len(reported), 'warning')}" if reported else ""
+    verdict = f"valid: application {application}{warning_suffix}" if is_valid else findings.summary(reported)
+    structured = printing.format_structured(form, msgspec.json.encode(ValidationOutput(is_valid, reported)))
+    console.say(structured or f"{findings.lines(reported, {})}\n{verdict}".lstrip("\n"))
+    return exits.Exit.OK if is_valid else exits.Exit.INVALID
 
 
 def _format_validation_report(result: reading.Reading) -> str:

@@ -3,11 +3,10 @@ system.
 """
 
 import datetime as dt
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
 from coordinator.cli.commands.configuration import defaults
@@ -39,10 +38,15 @@ def show(
     old = _require_valid_document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
-    files = (
-        _with_application_section(origin, source, application) if application else sources.read(tuple(source))
+
+    def check(files: list[reading.Source]) -> reading.Reading:
+        return reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
+
+    target = (
+        _check_with_section(origin, source, application, check)
+        if application
+        else check(sources.read(tuple(source)))
     )
-    target = reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
     new = identities.carry_over_identities(
         expansion.expand(old), expansion.expand(_require_valid_document(target))
     )
@@ -73,25 +77,32 @@ def show(
     return change_plan.verdict if migration is None else STEPS
 
 
-def _with_application_section(
-    origin: reading.Reading, source: Sequence[str], application: str
-) -> list[reading.Source]:
-    """Return the files of `origin` with one application's section from the files in `source`."""
-    given = [(file.name, file.text) for file in sources.files(source)]
+def _check_with_section(
+    origin: reading.Reading,
+    source: Sequence[str],
+    application: str,
+    check: Callable[[list[reading.Source]], reading.Reading],
+) -> reading.Reading:
+    """Check the files of `origin` with one application's section from the files in `source`. Raises `InvalidError` with
+    the positions in the original files.
+    """
+    active, given = list(origin.texts.items()), [(file.name, file.text) for file in sources.files(source)]
+    declared = application_sections.declared_applications(given)
     if application == applications.DEFAULT:
-        base, other = given, list(origin.texts.items())
-        wanted = application_sections.declared_applications(
-            base
-        ) | application_sections.declared_applications(other)
-    elif application in application_sections.declared_applications(given):
-        base, other, wanted = list(origin.texts.items()), given, frozenset({application})
+        others = declared | application_sections.declared_applications(active)
+        combined = application_sections.with_sections(given, active, others)
+    elif application in declared:
+        combined = application_sections.with_sections(active, given, (application,))
     else:
-        raise errors.UsageError(
-            f"the document has no section applications.{application[:64]}",
-            hint="put the application's settings under `applications:` and its name",
+        name = given[0][0] if len(given) == 1 else "the document"
+        raise application_sections.missing_section_error(name, application, declared)
+    result = check([reading.Source(name, text.encode()) for name, text in combined])
+    if not result.valid:
+        located = application_sections.relocate_findings(
+            result.findings, combined, active, given, (application,)
         )
-    combined = application_sections.with_sections(base, other, wanted)
-    return [reading.Source(name, text.encode()) for name, text in combined]
+        raise findings.InvalidError(located, dict(given))
+    return result
 
 
 def _require_valid_document(read: reading.Reading) -> model.Document:

@@ -69,7 +69,8 @@ def execute(  # noqa: PLR0913 one parameter per option
     _check_options(selector, role, form, timeout, tty=tty, raw=raw)
     console = session.current()
     api = sessions.Sessions(console, console.client())
-    answer = api.post("targets", remote.Select(**msgspec.structs.asdict(selector), role=role))
+    fields = {name: value for name, value in msgspec.structs.asdict(selector).items() if value}
+    answer = api.post("targets", remote.Select(**fields, role=role))
     targets = answer.as_(remote.Targets).servers
     if dry_run:
         return _list_targets(console, answer, form)

@@ -4,10 +4,12 @@ import json
 
 import msgspec
 import pytest
+import yaml
 
 from coordinator import names
-from coordinator.apitypes import base
-from tests.support import application_documents, fake_mic, fake_mic_holds, terminal
+from coordinator.api.http import event_stream
+from coordinator.apitypes import base, views
+from tests.support import application_documents, fake_mic, fake_mic_holds, fake_mic_views, terminal
 
 Verb = base.Verb
 PARTS = tuple(
@@ -109,3 +111,57 @@ def test_an_offline_plan_takes_only_the_section_of_the_application(cli, tmp_path
     done = cli.run("plan", str(new), "--offline", str(old), "--app", application, "-o", "json")
     assert {one["role"] for one in json.loads(done.out)["difference"]["roles"]} == changed
     assert cli.run("plan", str(new), "--offline", str(old), "--app", "sings").exit == 64
+
+
+@pytest.mark.parametrize("application", ["signs", "default"])
+def test_an_offline_plan_reports_an_error_at_its_line_in_the_teams_file(cli, tmp_path, application):
+    old, new = tmp_path / "old.json", tmp_path / "team.yaml"
+    old.write_text(json.dumps(application_documents.data(), indent=1))
+    change = "applications: {signs: {colour: red}}" if application == "signs" else "general: {colour: red}"
+    text = "\n\n" + yaml.safe_dump(application_documents.data(change))
+    new.write_text(text)
+    done = cli.run("plan", str(new), "--offline", str(old), "--app", application)
+    line = text[: text.index("colour")].count("\n") + 1
+    assert (done.exit, done.stderr.count(f"{new}:{line}:")) == (3, 1)
+
+
+FILTERED = {
+    "validate FILE": Verb.VALIDATE,
+    "roles": Verb.ROLES,
+    "logs": Verb.ROLES,
+    "logs web1": Verb.ROLES,
+    "restart": Verb.ROLES,
+    "restart web1": Verb.ROLES,
+    "events": Verb.PAST_EVENTS,
+    "events -f": Verb.PAST_EVENTS,
+}
+
+
+@pytest.mark.parametrize("rejects", [True, False])
+@pytest.mark.parametrize("command", FILTERED)
+def test_a_coordinator_that_rejects_or_ignores_the_application_gets_no_further(
+    cli, tmp_path, command, rejects
+):
+    (file := tmp_path / "signs.yaml").write_text("applications: {signs: {}}")
+    if rejects:
+        cli.system.answers[FILTERED[command]] = base.Problem(
+            "usage", "Object contains unknown field `application`"
+        )
+    done = cli.run(*command.replace("FILE", str(file)).split(), "--app", "signs")
+    assert (done.exit, done.out, "too old" in done.stderr) == (64, "", True)
+    assert requests(cli, FILTERED[command])[-1]["application"] == "signs"
+    assert requests(cli, Verb.RESTART) == requests(cli, Verb.LOG) == requests(cli, Verb.EVENTS) == []
+
+
+def test_the_event_stream_of_an_application_omits_other_applications(cli):
+    cli.system.answers[Verb.PAST_EVENTS] = views.PastEventsView((), 0, 0.0, application="signs")
+    owners = (("shop",), ("shop", "signs"), (), ("shop",))
+    events = (
+        msgspec.structs.replace(fake_mic_views.EVENTS[0], id=f"3.{number}", applications=own)
+        for number, own in enumerate(owners)
+    )
+    encoded = (event_stream.encode_event(one.kind, one.id, msgspec.json.encode(one)) for one in events)
+    cli.system.streams = [[*encoded, KeyboardInterrupt()]]
+    done = cli.run("events", "-f", "--app", "signs", "-o", "json")
+    assert [json.loads(line)["id"] for line in done.out.splitlines()] == ["3.1", "3.2"]
+    assert "tiercast events -f --app signs --after 3.3" in done.stderr
