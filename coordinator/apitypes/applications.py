@@ -1,5 +1,6 @@
 """Defines the overview of the applications: which version of each runs at which site, and what the sites wait for."""
 
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -35,7 +36,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
 
     site: str
     state: str
-    """`failed` if a program has failed, `waiting` for another version, `current`, or `not_installed`."""
+    """`failed` if a program has failed or fallen back, `waiting` for another version, `current`, or `not_installed`."""
     revisions: tuple[int, ...]
     """The versions that the site's servers run, oldest first."""
     online: bool
@@ -46,6 +47,18 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     """
     until: float = 0.0
     """When the freeze ends or the maintenance window opens, as Unix time, or 0 if the site waits for neither."""
+    artifacts: tuple[str, ...] | None = None
+    """The artifacts that the site's programs really run. The field is null if the site's roles use no artifacts, or if
+    the coordinator is older than 0.7.0.
+    """
+    pins: Mapping[str, str] = {}
+    """The site's own values of the variables that select the application's artifacts. If the application has no
+    artifacts, these are all variables in the site's entry in the application.
+    """
+    has_fallen_back: bool = False
+    """Whether a program runs with its earlier parameters, because those of the site's revision have failed."""
+    is_uncertain: bool = False
+    """Whether the last report of one of the site's servers does not show what that server runs."""
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):

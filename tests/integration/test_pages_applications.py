@@ -16,7 +16,7 @@ pytestmark = [
 BRANCHES = 100
 
 
-document = functools.partial(simulated_chain.with_applications, BRANCHES)
+document = functools.partial(simulated_chain.with_applications, BRANCHES, pins={"b007": "0"})
 
 
 async def release_both(chain):
@@ -28,6 +28,7 @@ async def release_both(chain):
     chain.report()
     await mic_world.until(lambda: chain.mic.ctx.state.version.revision == shop)
     chain.report("b001", "shop")
+    chain.report("b007", "shop")
     chain.disconnect("b005")
     applied = await chain.apply(document(banner="sale"), application="signs", message="sale")
     chain.crashing["b003-a"] = "signs-b003"
@@ -49,18 +50,19 @@ async def test_the_page_shows_the_versions_of_all_branches_and_controls_one_appl
         shops, banners = (page.get_by_role("list", name=f"Sites of {name}") for name in ("shop", "signs"))
         await expect(shops.get_by_role("link")).to_have_count(BRANCHES)
         await expect(shops.get_by_role("link", name=f"b001: r{shop} current")).to_be_visible()
-        await expect(shops.get_by_role("link", name=f"r{first} waiting")).to_have_count(BRANCHES - 1)
+        await expect(shops.get_by_role("link", name=f"r{first} waiting")).to_have_count(BRANCHES - 2)
+        await expect(shops.locator(".pinned")).to_contain_text("version=0")
         await expect(banners.get_by_role("link", name=f"r{signs} current")).to_have_count(BRANCHES - 2)
         await expect(banners.get_by_role("link", name=f"b003: r{signs} failed")).to_be_visible()
         await expect(banners.get_by_role("link", name=f"b005: r{first} waiting, offline")).to_be_visible()
-        await expect(page.get_by_text("99 sites wait for the maintenance window, until")).to_be_visible()
+        await expect(page.get_by_text("98 sites wait for the maintenance window, until")).to_be_visible()
         await expect(page.get_by_text(f"Release {shop} is running: <b>prices</b>")).to_be_visible()
         assert await person.violations() == []
 
         await page.get_by_role("button", name=f"Pause release {shop} of shop").click()
-        await expect(page.get_by_text("99 sites wait for an operator")).to_be_visible()
+        await expect(page.get_by_text("98 sites wait for an operator")).to_be_visible()
         await page.get_by_role("button", name=f"Resume release {shop} of shop").click()
-        await expect(page.get_by_text("99 sites wait for the maintenance window")).to_be_visible()
+        await expect(page.get_by_text("98 sites wait for the maintenance window")).to_be_visible()
         await page.get_by_role("button", name=f"Undo release {shop} of shop").click()
         await confirm(page, shop)
         await expect(page.get_by_text(f"Release {shop} is")).to_have_count(0)

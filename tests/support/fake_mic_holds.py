@@ -49,6 +49,7 @@ SIGNS = applications.Application(
             online=False,
             waits_for="window",
             until=1_700_010_800.0,
+            artifacts=("signs/4",),
         ),
     ),
 )

@@ -39,8 +39,10 @@ def source(branches):
     return re.sub(r"(?m)^  b(\d{3}): .*\n", lambda line: line[0] if int(line[1]) <= branches else "", text)
 
 
-def with_applications(branches, shop="1", banner="welcome"):
-    """Return the example as the application shop, with the signs as a second application."""
+def with_applications(branches, shop="1", banner="welcome", pins=None):
+    """Return the example as the application shop, with the signs as a second application. `pins` has the shop's version
+    at single sites.
+    """
     whole = yaml.safe_load(source(branches))
     signs = {"type": "process", "params": {"command": ["signs", "{var:banner}"]}}
     whole["applications"] = {
@@ -50,6 +52,10 @@ def with_applications(branches, shop="1", banner="welcome"):
         },
         "signs": {"variables": {"banner": banner}, "templates": {"signs": signs}},
     }
+    if pins:
+        whole["applications"]["shop"]["sites"] = {
+            site: {"variables": {"version": one}} for site, one in pins.items()
+        }
     branch = whole["site_templates"]["branch"]
     branch["roles"]["signs"] = {"like": "signs"}
     branch["structure"]["a"].append("signs")

@@ -17,28 +17,50 @@ const WAITS = {
 const revisionText = (revision) => (revision ? `r${revision}` : "older");
 const siteState = ({ state }) => ({ current: "converged", waiting: "scheduled" })[state] ?? state;
 
-function siteTile(site) {
-  const { shape, tone } = site.online ? look(siteState(site)) : look(site.state === "failed" ? "failed" : "offline");
-  const state = [site.state.replace("_", " "), !site.online && site.revisions.length > 0 && "offline"].filter(Boolean).join(", ");
-  const versions = site.revisions.map(revisionText).join(" + ");
-  return h("li", {}, h("a", { class: tone, href: `#/site/${encodeURIComponent(site.site)}`, title: state, "aria-label": `${site.site}: ${versions} ${state}` },
-    h("strong", {}, site.site), h("span", {}, `${shape} ${versions || "–"}`)));
+const isPinned = ({ pins = {} }) => Object.keys(pins).length > 0;
+const pinList = ({ pins }) => listing(Object.entries(pins).map((pin) => pin.join("=")));
+
+// What a site really runs, or last reported if it is offline. `common` holds the artifacts to leave out.
+function runningText(site, common = []) {
+  const { artifacts, revisions, is_uncertain: isUncertain, has_fallen_back: hasFallenBack, state } = site;
+  if (state === "not_installed") return "–";
+  const own = artifacts?.filter((name) => !common.includes(name));
+  const ofRevisions = hasFallenBack ? revisions.slice(-1).map((one) => `before ${revisionText(one)}`) : revisions.map(revisionText);
+  const known = artifacts ? (own.length ? own : artifacts) : isUncertain ? [] : ofRevisions;
+  const text = [...known, ...(isUncertain ? ["unknown"] : [])].join(" + ") || "nothing";
+  return !artifacts && isPinned(site) ? `${text}, ${pinList(site)}` : text;
 }
 
-// In a very large chain, the sites that need attention take precedence.
+function siteTile(site, common) {
+  const { shape, tone } = site.online ? look(siteState(site)) : look(site.state === "failed" ? "failed" : "offline");
+  const isOffline = !site.online && site.state !== "not_installed";
+  const state = [site.state.replace("_", " "), isPinned(site) && "pinned", isOffline && "offline"].filter(Boolean).join(", ");
+  const versions = runningText(site, common);
+  return h("li", { class: isPinned(site) && "pinned" }, h("a", { class: tone, href: `#/site/${encodeURIComponent(site.site)}`, title: state, "aria-label": `${site.site}: ${versions} ${state}` },
+    h("strong", {}, site.site), isPinned(site) && h("em", { class: "pin" }, "pinned"), isOffline && h("small", {}, "last reported"), h("span", {}, `${shape} ${versions}`)));
+}
+
+// In a very large chain, the sites that need attention take precedence. A tile omits the artifacts that all sites run.
 function siteTiles(name, sites) {
-  const isQuiet = ({ state, online }) => Number(state !== "failed") + Number(online) + Number(state === "current");
+  const isQuiet = (site) => Number(site.state !== "failed") + Number(site.online) + Number(site.state === "current" && !isPinned(site));
+  const reported = sites.map(({ artifacts }) => artifacts).filter((artifacts) => artifacts?.length);
+  const common = reported[0]?.filter((name) => reported.every((artifacts) => artifacts.includes(name)));
   const shown = sites.toSorted((a, b) => isQuiet(a) - isQuiet(b)).slice(0, SITES_SHOWN).sort((a, b) => compareNames(a.site, b.site));
-  return [h("ul", { class: "chips", "aria-label": `Sites of ${name}` }, shown.map(siteTile)),
+  return [h("ul", { class: "chips", "aria-label": `Sites of ${name}` }, shown.map((site) => siteTile(site, common))),
     sites.length > shown.length && h("p", { class: "quiet" }, `and ${count(sites.length - shown.length, "more site")}`)];
 }
 
-function versionTable({ name, revision: active, versions, sites }) {
-  return table(`Versions of ${name}`, ["Version", "State", "Artifacts", "Change", "Runs at"], versions.map(({ revision, artifacts, message, author }) => {
-    const running = sites.filter(({ revisions }) => revisions.includes(revision)).map(({ site }) => site);
-    return [revision ? link("revision", revision, revisionText(revision)) : "Older than the history", revision === active && badge("active"),
-      listing(artifacts), [message, author && h("small", {}, ` by ${author}`)],
-      running.length > 3 ? count(running.length, "site") : listing(running) || "no site"];
+// Without artifacts, a version is a revision, which its message describes.
+function versionTable({ name, versions, sites }) {
+  const groups = Map.groupBy(sites.filter(({ state }) => state !== "not_installed"), (site) => `${Number(isPinned(site))} ${runningText(site)}`);
+  return table(`Versions of ${name}`, ["Version", "Sites", "Runs at"], [...groups].sort(([a], [b]) => compareNames(a, b)).map(([, group]) => {
+    const [site] = group;
+    const isRevision = !site.artifacts && !isPinned(site) && !site.has_fallen_back && !site.is_uncertain && site.revisions.length === 1;
+    const version = isRevision && versions.find(({ revision }) => revision > 0 && revision === site.revisions[0]);
+    const offline = group.filter(({ online }) => !online).map((one) => one.site);
+    return [version ? link("revision", version.revision, `${runningText(site)} ${version.message}`.trim())
+      : [h("strong", {}, runningText(site)), isPinned(site) && [" ", h("em", { class: "pin" }, "pinned")]],
+    String(group.length), [listing(group.map((one) => one.site)), offline.length > 0 && h("span", { class: "quiet" }, ` (as last reported: ${listing(offline)})`)]];
   }));
 }
 
@@ -105,6 +127,6 @@ export async function applications(main, { who }) {
   }
 
   await load();
-  show(main, heading("Applications", { about: "Each application is released on its own. A site shows the revision that last changed the application there." }), alert, list);
+  show(main, heading("Applications", { about: "Each application is released on its own. Each site shows the version that its programs really run." }), alert, list);
   return keepCurrent(main, load);
 }

@@ -4,6 +4,7 @@ import urllib.parse
 from collections.abc import Iterator, Sequence
 
 import click
+import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import applications, base
@@ -18,7 +19,7 @@ from coordinator.cli.output import (
 )
 from coordinator.client import api_client, waiting
 from coordinator.host import durations
-from coordinator.support import states
+from coordinator.support import name_lists, states
 
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
@@ -92,13 +93,26 @@ def status(  # noqa: PLR0913 one argument for each option
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
     view = answer.as_(base.StatusView)
     _print_status(console, answer, view, (form, details))
-    if application and form in {"table", "wide"} and view.rollout and not (site or answer.as_of):
-        ask = api_client.Ask(path=waiting.for_application(f"{api_client.CFG}/applications", application))
-        for one in client.call(ask).as_(applications.ApplicationsView).applications:
-            console.say_coloured(application_text.table(console, one))
+    if view.rollout and not answer.as_of:
+        print_versions(console, client, application, form, site)
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
     return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
+
+
+def print_versions(
+    console: session.Session, client: api_client.Client, application: str, form: str, sites: str = ""
+) -> None:
+    """Print which sites run which version, if an application is given and the output is a table. `sites` is the
+    value of `--site`.
+    """
+    if not application or form not in {"table", "wide"}:
+        return
+    ask = api_client.Ask(path=waiting.for_application(f"{api_client.CFG}/applications", application))
+    for one in client.call(ask).as_(applications.ApplicationsView).applications:
+        selected = tuple(site for site in one.sites if not sites or site.site in name_lists.split(sites))
+        shown = msgspec.structs.replace(one, sites=selected)
+        console.say_coloured(application_text.table(console, shown, wide=form == "wide"))
 
 
 def _system_exit_code(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
@@ -202,17 +216,20 @@ def _watch(
                         path=f"{api_client.CFG}/status?{query_string}", timeout_s=patience_s, patient=False
                     )
                 )
-            except errors.TiercastError as error:
-                if api_client.code_of(error) not in errors.TEMPORARY:
-                    raise
-                console.progress(polling.retry_line(client, error))
-            else:
                 view = answer.as_(base.StatusView)
                 if view.index != index or answer.as_of:
                     if index >= 0 and wanted[0] in {"table", "wide", "tree"}:
                         console.say("")
                     _print_status(console, answer, view, wanted)
                     index = view.index
+                    if view.rollout and not answer.as_of:
+                        print_versions(
+                            console, client, query.get("application", ""), wanted[0], query["site"]
+                        )
+            except errors.TiercastError as error:
+                if api_client.code_of(error) not in errors.TEMPORARY:
+                    raise
+                console.progress(polling.retry_line(client, error))
             console.sleep(WATCH_S)
     except KeyboardInterrupt:
         return exits.Exit.INTERRUPTED

@@ -1,36 +1,92 @@
 """Formats which sites run which version of an application, and what they wait for."""
 
-import itertools
+import collections
+from typing import NamedTuple
 
 from coordinator.apitypes import applications
 from coordinator.cli import session
-from coordinator.cli.output import printing
+from coordinator.cli.output import printing, releases
 from coordinator.support import wording
 
-HEAD = ("RUNS", "STATE", "CHANGE", "SITES", "WAITS FOR")
+HEAD = ("RUNS", "STATE", "SITES", "NEXT", "WAITS FOR")
+SITES_NAMED = 10
+PINS_SHOWN = 10  # with more different values, the rows name only the variables
 
 
-def table(console: session.Session, application: applications.Application) -> list[str]:
-    """Format one row for each group of sites that have the same versions, the same state and the same wait."""
-    versions = {one.revision: one for one in application.versions}
-    rows = []
-    for (revisions, state, wait, until), sites in itertools.groupby(
-        sorted(application.sites, key=_site_grouping_key), _site_grouping_key
-    ):
-        newest = versions.get(revisions[-1]) if revisions else None
-        rows.append(
-            (
-                ", ".join(str(revision or "older") for revision in revisions),
-                state.replace("_", " "),
-                "" if newest is None else newest.message or wording.listing(newest.artifacts),
-                wording.listing(
-                    [one.site + ("" if one.online or not revisions else " (offline)") for one in sites]
-                ),
-                f"{wait}, until {printing.format_time(until)}" if until else wait,
-            )
+class _Row(NamedTuple):
+    """What the sites of one row have in common. The rows are sorted in the order of these fields."""
+
+    is_pinned: bool
+    runs: str
+    state: str
+    next_release: str
+    wait: str
+    revisions: str
+
+
+def table(
+    console: session.Session, application: applications.Application, *, wide: bool = False
+) -> list[str]:
+    """Format one row for each group of sites that run the same, and have the same state and the same wait. With
+    `wide`, list every site, and separate the sites by their revisions too.
+    """
+    different_pins = {tuple(site.pins.items()) for site in application.sites if site.pins}
+    with_values = wide or len(different_pins) <= PINS_SHOWN
+    groups: dict[_Row, list[str]] = collections.defaultdict(list)
+    for site in application.sites:
+        is_installed = site.state != applications.NOT_INSTALLED
+        awaited = (one for one in application.releases if site.site in one.sites.waiting)
+        row = _Row(
+            bool(site.pins),
+            _format_running(application, site, with_values=with_values) if is_installed else "",
+            site.state.replace("_", " "),
+            ", ".join(map(releases.format_name, awaited)),
+            f"{site.waits_for}, until {printing.format_time(site.until)}" if site.until else site.waits_for,
+            ", ".join(str(revision or "older") for revision in site.revisions) if wide else "",
         )
-    return ["", *printing.colour_column(console, printing.table(HEAD, rows), 1)] if rows else []
+        groups[row].append(site.site + (" (offline)" if is_installed and not site.online else ""))
+    rows = [
+        (
+            row.runs,
+            row.state,
+            *([row.revisions] if wide else []),
+            wording.listing(sites, len(sites) if wide else SITES_NAMED),
+            row.next_release,
+            row.wait,
+        )
+        for row, sites in sorted(groups.items())
+    ]
+    head = (*HEAD[:2], "REVISION", *HEAD[2:]) if wide else HEAD
+    return ["", *printing.colour_column(console, printing.table(head, rows), 1)] if rows else []
 
 
-def _site_grouping_key(site: applications.Site) -> tuple[tuple[int, ...], str, str, float]:
-    return site.revisions, site.state, site.waits_for, site.until
+def _format_running(
+    application: applications.Application, site: applications.Site, *, with_values: bool
+) -> str:
+    """Return a text such as `shop/1 (pinned)`, or `revision 5 (new prices)` if the site's roles have no artifacts."""
+    if site.artifacts is not None:
+        parts, notes = list(site.artifacts), ["pinned"] if site.pins else []
+    else:
+        messages = (
+            {}
+            if site.pins or site.has_fallen_back
+            else {one.revision: one.message for one in application.versions}
+        )
+        revisions = () if site.is_uncertain else site.revisions
+        parts = [_format_revision(revision, messages.get(revision, "")) for revision in revisions]
+        pins = [
+            f"{name}={value[: releases.MESSAGE_CHARACTERS]}" if with_values else name
+            for name, value in site.pins.items()
+        ]
+        notes = [f"pinned: {wording.listing(pins, 3)}"] if pins else []
+        if site.has_fallen_back:
+            parts = [f"the version before {parts[-1]}"] if parts else []
+    parts += ["unknown"] if site.is_uncertain else []
+    notes += ["last reported"] if parts and parts != ["unknown"] and not site.online else []
+    return (", ".join(parts) or "nothing") + (f" ({'; '.join(notes)})" if notes else "")
+
+
+def _format_revision(revision: int, message: str) -> str:
+    if not revision:
+        return "a revision older than the history"
+    return f"revision {revision}" + (f" ({message[: releases.MESSAGE_CHARACTERS]})" if message else "")

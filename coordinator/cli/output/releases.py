@@ -79,8 +79,13 @@ def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) 
     return "; ".join((*(parts or ["this change restarts no program"]), *filter(None, others)))
 
 
+def format_name(release: stages.Release) -> str:
+    """Return a name such as `revision 3 (new prices)`."""
+    return f"revision {release.revision}" + (f" ({text})" if (text := _subject(release)) else "")
+
+
 def _describe_other_release(release: stages.Release) -> str:
-    subject = f"revision {release.revision}" + (f" ({text})" if (text := _subject(release)) else "")
+    subject = format_name(release)
     if release.sites.failed:
         return f"{subject} has failed at {_sites(release.sites.failed)}"
     if release.state != stages.RUNNING:

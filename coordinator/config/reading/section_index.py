@@ -7,7 +7,7 @@ not the version 1.1. The module is pure.
 import functools
 import hashlib
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -102,14 +102,12 @@ def build(files: Files) -> Index:
     parsed, collector = list(parts(files, needs_marks=True)), findings.Findings()
     merge.join([part for _, _, part in parsed], collector, document_stream.RejectedPaths([], []))
     _raise_first_error(collector)
-    whole: dict[str, Any] = {}
     for _, _, part in parsed:
         if not isinstance(part.value.get(KEY), dict | None):
             hint = "write the name of each application as a key"
             finding = findings.Finding("S01", "error", (KEY,), f"`{KEY}` must be a map", hint)
             raise UnreadableError(at_position(finding, part.position((KEY,))))
-        for key, value in data_with_spelling(part).items():
-            whole[key] = whole[key] | value if isinstance(whole.get(key), dict) else value
+    whole = _join_data(part for _, _, part in parsed)
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
     return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest))
@@ -118,6 +116,19 @@ def build(files: Files) -> Index:
 def at_position(finding: findings.Finding, position: positions.Position) -> findings.Finding:
     """Return an error or warning with another position."""
     return msgspec.structs.replace(finding, file=position.file, line=position.line, column=position.column)
+
+
+def content(files: Files) -> dict[str, Any]:
+    """Return the data of a valid document's files, in the form of `data_with_spelling`."""
+    return _join_data(part for _, _, part in parts(files, needs_marks=True))
+
+
+def _join_data(parsed: Iterable[merge.ParsedPart]) -> dict[str, Any]:
+    whole: dict[str, Any] = {}
+    for part in parsed:
+        for key, value in data_with_spelling(part).items():
+            whole[key] = whole[key] | value if isinstance(whole.get(key), dict) else value
+    return whole
 
 
 def _decode(name: str, text: str) -> str:

@@ -29,7 +29,7 @@ async def unremovable_artifacts(ctx: context.RequestContext) -> dict[Reference, 
             reasons.setdefault(reference, "the migration in progress uses it")
     servers: dict[Reference, set[str]] = collections.defaultdict(set)
     for use in await usage.role_usages(ctx):
-        for reference in use.runs:
+        for reference in (*use.runs, *use.may_run):
             servers[reference].add(use.server)
     for reference, running in servers.items():
         reasons.setdefault(reference, f"it still runs on {wording.listing(sorted(running), 3)}")

@@ -38,6 +38,9 @@ class RoleUsage(msgspec.Struct, frozen=True, gc=False):
     """The role's state, which is one of those that `artifacts.Versions` lists."""
     is_downloading: bool = False
     detail: str = ""
+    application: str = applications.DEFAULT
+    may_run: tuple[Reference, ...] = ()
+    """The artifacts that the acknowledged revision gives the role, if `runs` is unknown."""
 
 
 class _ReferenceCache:
@@ -105,34 +108,65 @@ async def role_usages(ctx: context.RequestContext, sites: Container[str] | None 
             found = await _of_server(
                 ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active
             )
-            result += (use for use in found if _ack_describes_role(ctx, use.role, part, facts.ack))
+            result += (use for use in found if _describes_application(part, facts.ack, use.application))
     return result
 
 
 async def _of_server(
     ctx: context.RequestContext, entry: convergence.TargetServer, facts: convergence.Facts, active: Layout
-) -> Iterator[RoleUsage]:
-    acked = (await references_by_server(ctx, _running_revision(facts))).get(entry.name, {})
+) -> list[RoleUsage]:
+    running = _running_version(facts)
+    record = ctx.state.records.get(running.revision) if is_stored(ctx, running, facts.ack) else None
+    acked = {} if record is None else (await references_by_server(ctx, record.revision)).get(entry.name, {})
     is_ahead = facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
-    return _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
+    wanted = acked if is_ahead and record is not None else active.get(entry.name, {})
+    if record is None and running.revision:
+        acked = dict.fromkeys(wanted, (UNKNOWN,))
+    uses, document = list(_on_server(entry, facts, wanted, acked)), ctx.state.document
+    if not document.applications:
+        return uses
+    former = {} if record is None else ctx.component(_ReferenceCache).owners.get(record.digest, {})
+    return [
+        msgspec.structs.replace(
+            use,
+            application=applications.of_role(document, use.role)
+            if use.role in document.roles
+            else former.get(use.role, applications.DEFAULT),
+        )
+        for use in uses
+    ]
 
 
-def _ack_describes_role(
-    ctx: context.RequestContext, role: names.RoleName, part: messages.ApplicationAck, ack: messages.AckState
-) -> bool:
-    """Return whether this part of a server's ack describes a role."""
-    owner = ctx.component(_ReferenceCache).owners.get(part.digest, {}).get(role, applications.DEFAULT)
-    if role in ctx.state.document.roles:
-        owner = applications.of_role(ctx.state.document, role)
+def is_stored(ctx: context.RequestContext, running: names.Version, ack: messages.AckState | None) -> bool:
+    """Return whether the history has the revision that a server runs. After a recovery, the number of a lost revision
+    can belong to another document.
+    """
+    record = ctx.state.records.get(running.revision)
+    if record is None:
+        return False
+    return record.generation == running.generation or (
+        ack is not None and (ack.version, ack.digest) == (running, record.digest)
+    )
+
+
+def _describes_application(part: messages.ApplicationAck, ack: messages.AckState, owner: str) -> bool:
+    """Return whether this part of a server's ack describes an application."""
     if part.applications:
         return owner in part.applications
     return not any(owner in other.applications for other in ack.applications)
 
 
-def _running_revision(facts: convergence.Facts) -> int:
+def _running_version(facts: convergence.Facts) -> names.Version:
     if facts.ack is None:
-        return 0
-    return (facts.oldest if facts.ack.outcome is messages.Outcome.REFUSED else facts.ack.version).revision
+        return names.NO_VERSION
+    return facts.oldest if facts.ack.outcome is messages.Outcome.REFUSED else facts.ack.version
+
+
+def hides_failed_roles(ack: messages.AckState) -> bool:
+    """Return whether an ack has lost the list of its failed roles, as it does in the store. Any of the server's roles
+    may then have fallen back to an earlier version.
+    """
+    return ack.outcome is messages.Outcome.FAILED and not ack.roles and ack.code != messages.UPGRADE_FAILED
 
 
 def _on_server(
@@ -144,7 +178,7 @@ def _on_server(
     ack = facts.report
     listed = {} if ack is None else {role.role: role for role in ack.roles}
     others_run = ack is not None and (
-        ack.level >= messages.Level.APPLIED
+        (ack.level >= messages.Level.APPLIED and not hides_failed_roles(ack))
         or ack.outcome is messages.Outcome.REFUSED
         or 0 < len(listed) < limits.ACK_ROLES
     )
@@ -162,7 +196,8 @@ def _on_server(
         waits = report is not None and report.code == messages.ARTIFACT_PENDING and bool(facts.links)
         state = _state(is_online=bool(facts.links), is_current=runs == expected, has_failed=has_failed)
         detail = "" if report is None or not facts.links else report.detail
-        yield RoleUsage(entry.site, entry.name, role, expected, runs, state, waits, detail)
+        may_run = acked.get(role, ()) if UNKNOWN in runs else ()
+        yield RoleUsage(entry.site, entry.name, role, expected, runs, state, waits, detail, may_run=may_run)
 
 
 def _state(*, is_online: bool, is_current: bool, has_failed: bool) -> str:

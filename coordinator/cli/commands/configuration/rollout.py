@@ -49,7 +49,9 @@ def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
     console = session.current()
     client = console.client()
     if application:
-        return _print(console, stages_wait.current(client, application), form)
+        _print(console, stages_wait.current(client, application), form)
+        status.print_versions(console, client, application, form)
+        return exits.Exit.OK
     response = stages_wait.of_any_kind(client)
     if response is None and (any_kind or not console.mode) and _is_migrating(client):
         return int(click.get_current_context().invoke(migration.show, form=form))

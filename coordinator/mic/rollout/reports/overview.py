@@ -7,6 +7,8 @@ that changed the application. An application without an unfinished release is de
 import collections
 from collections.abc import Iterator, Mapping, Sequence
 
+import msgspec
+
 from coordinator import names
 from coordinator.apitypes import applications as api
 from coordinator.apitypes import stages
@@ -18,9 +20,10 @@ from coordinator.config import (
     model,
     rollout_settings,
 )
+from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout.reports import release_views
+from coordinator.mic.rollout.reports import release_views, running_versions
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, measurements
@@ -42,8 +45,17 @@ async def overview(
     releases = await release_views.all_unfinished_releases(ctx, request.application) if wanted else ()
     result = []
     for name in wanted:
+        uses = [use for use in await usage.role_usages(ctx) if use.application == name]
         own = _ApplicationObserver(ctx, name, releases)
-        sites = own.sites()
+        sites = tuple(
+            [
+                msgspec.structs.replace(
+                    site,
+                    pins=await running_versions.pins_of_site(ctx, name, site.site, own.running[site.site]),
+                )
+                for site in running_versions.with_artifacts(own.sites(), uses)
+            ]
+        )
         revisions = {own.revision, *own.staged, *(revision for site in sites for revision in site.revisions)}
         versions = [await _version(ctx, name, revision) for revision in sorted(revisions, reverse=True)]
         result.append(
@@ -93,6 +105,8 @@ class _ApplicationObserver:
         self.staged = [
             one.first_version.revision for one in self._records if one.in_progress and not one.activated
         ]
+        self.running: dict[str, set[names.Version]] = {}
+        """For each site that `sites` has described, the stored revisions that its servers have reported."""
 
     def sites(self) -> tuple[api.Site, ...]:
         """Describe the sites that have a role of the application, or that one of its releases concerns."""
@@ -118,16 +132,24 @@ class _ApplicationObserver:
         acks = {
             one: by_application.ack_for_applications(ack, (self._name,))
             for one in servers
-            if (ack := facts[one].ack)
+            if (ack := facts[one].report)
         }
-        running = filter(None, (self._running(server, acks.get(server)) for server in servers))
+        running = {server: self._running(server, acks.get(server)) for server in servers}
+        self.running[site] = {
+            version
+            for server, version in running.items()
+            if version and server in acks and usage.is_stored(self._ctx, version, acks[server])
+        }
+        earlier = [role for ack in acks.values() for role in ack.roles if role.serves]
+        has_fallen_back = any(role.outcome is not messages.Outcome.OK for role in earlier)
         awaited = [one for one in self.releases if site in one.sites.waiting]
         has_failed = any(site in one.sites.failed for one in self.releases) or any(
             role_states.server_health(ack) == conditions.FAILED for ack in acks.values()
         )
-        revisions = set(map(self._introducing_revision, running))
+        revisions = set(map(self._introducing_revision, filter(None, running.values())))
         is_waiting = bool(awaited) or not revisions <= {self.revision, *self.staged}
-        applies = (has_failed, is_waiting, bool(servers), True)
+        is_waiting |= bool(earlier) and not has_fallen_back
+        applies = (has_failed or has_fallen_back, is_waiting, bool(servers), True)
         waits = self._waits(names.SiteName(site), servers, awaited) if is_waiting else ()
         reason, until = min(waits, key=lambda wait: (_WAITS.index(wait[0]), -wait[1]), default=("", 0.0))
         return api.Site(
@@ -137,6 +159,13 @@ class _ApplicationObserver:
             online=bool(servers) and all(facts[server].links for server in servers),
             waits_for=reason,
             until=until,
+            has_fallen_back=has_fallen_back,
+            is_uncertain=any(
+                server not in acks
+                or usage.hides_failed_roles(acks[server])
+                or (version is not None and version not in self.running[site])
+                for server, version in running.items()
+            ),
         )
 
     def _running(self, server: names.ServerId, ack: messages.AckState | None) -> names.Version | None:

@@ -133,3 +133,11 @@ def expect_signs(world, site, versions):
     serving = sorted(run.settings["version"] for run in signs if run.serves(KERNEL.now))
     if serving != [int(version) for version in str(versions).split()]:
         raise BrokenPromiseError("story", f"the signs of {site} serve the versions {serving}, not {versions}")
+
+
+@registry.action(weight=0, site=registry.site)
+def pin_version(world, site):
+    """Keep a site on the shop's current release."""
+    world.apply(
+        lambda wanted: wanted["sites"][site]["variables"].update(version=wanted["variables"]["version"])
+    )

@@ -3,11 +3,12 @@
 import datetime as dt
 import functools
 import json
+import re
 import zoneinfo
 
 import yaml
 
-from tests.simulation.chain import document, naming, registry
+from tests.simulation.chain import document, naming, registry, teams
 from tests.simulation.chain.promises import (
     addresses,
     applications,
@@ -133,7 +134,19 @@ def servers(world):
         problems.check(world.records, result.json(), rows, KERNEL.now)
         if world.records.replicated_at:
             status.check_groups(world.records, result.json()["groups"], KERNEL.now)
+    _check_versions(world)
     return rows
+
+
+def _check_versions(world):
+    """Check the table with which `tiercast status --app` ends."""
+    if not (world.chain.artifacts and teams.declared(world.document)):
+        return
+    result = world.tiercast("status", "--app", teams.application_of(world.document, "shop"), quiet=True)
+    if not (result.status or result.errors):
+        rows = [re.split(" {2,}", line) for line in result.output.partition("\nRUNS")[2].splitlines()[1:]]
+        sites = {site.split()[0]: row[0] for row in rows for site in row[2].split(", ")}
+        status.check_versions(world.records, sites, KERNEL.now)
 
 
 def _programs(world, revision, server):

@@ -1,5 +1,7 @@
 """P4: the status is never better than the truth."""
 
+import re
+
 from tests.simulation.chain.promises.data import SYNCED_S
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -34,6 +36,40 @@ def check_server(records, row, programs, now):
             truth = f"{recent[-1]} serves" if recent else f"{role} does not serve"
             raise BrokenPromiseError(
                 "P4", f"{server} counts as converged on {row['revision']} with {wanted}, but {truth}"
+            )
+
+
+def check_versions(records, sites, now):
+    """`sites` are those of the shop's application as `tiercast status --app` lists them, each with the text of its row's
+    first cell. Each reachable site must be listed under the releases that its shops run.
+    """
+    if _is_paused(records, now):
+        return
+    runs = [run for run in records.runs if run.program in {"shop", "report"} and run.started_at <= now]
+    for site in sorted({run.site for run in runs if run.serves(now)}):
+        own, text = [run for run in runs if run.site == site], sites.get(site, "")
+        changed_at = max(
+            at
+            for run in own
+            for at in (run.started_at, run.ready_at, run.stopped_at, run.ended_at)
+            if at <= now
+        )
+        is_settled = changed_at < now - STALE_S and not records.disturbed(now - STALE_S, site=site)
+        if not is_settled or records.disturbed(now - STALE_S, site="hq") or "last reported" in text:
+            continue
+        listed = {int(number) for number in re.findall(r"shop/(\d+)", text)}
+        serving = {run.settings["version"] for run in own if run.program == "shop" and run.serves(now)}
+        # A role without a process, such as a job or a shop that has crashed, is listed with its next run's release.
+        placed = {
+            role
+            for one in records.accepted()
+            for role in one.programs
+            if re.match(f"(shop|report)-{site}[a-e]", role)
+        }
+        is_complete = placed <= {run.role for run in own if run.program == "shop" and run.serves(now)}
+        if not serving <= listed or (is_complete and listed != serving):
+            raise BrokenPromiseError(
+                "P4", f"{site} is listed under {text!r}, but its shops run {sorted(serving)}"
             )
 
 

@@ -1,6 +1,7 @@
 """`--app` limits a command to one application, and a change of several applications reports the worst result."""
 
 import json
+import re
 
 import msgspec
 import pytest
@@ -8,7 +9,7 @@ import yaml
 
 from coordinator import names
 from coordinator.api.http import event_stream
-from coordinator.apitypes import base, views
+from coordinator.apitypes import applications, base, views
 from tests.support import application_documents, fake_mic, fake_mic_holds, fake_mic_views, terminal
 
 Verb = base.Verb
@@ -91,10 +92,46 @@ def test_a_saved_plan_keeps_its_application(cli, tmp_path):
     assert [one["application"] for one in requests(cli, Verb.APPLY)] == ["signs"]
 
 
-def test_the_status_of_an_application_lists_the_sites_by_version(cli):
-    *_, waiting, current = cli.run("status", "--app", "signs").out.splitlines()
-    assert waiting.split()[:7] == ["40", "waiting", "signs/4", "north", "(offline)", "window,", "until"]
-    assert current.split() == ["42", "current", "new", "banner", "central", "-"]
+def version_rows(cli, *words):
+    table = cli.run(*words, "--app", "signs").out.partition("\nRUNS")[2]
+    return [re.split(" {2,}", line) for line in table.splitlines()[1:]]
+
+
+@pytest.mark.parametrize("command", ["status", "rollout show"])
+def test_the_status_of_an_application_lists_the_sites_by_version(cli, command):
+    assert version_rows(cli, *command.split()) == [
+        ["revision 42 (new banner)", "current", "central", "-", "-"],
+        ["signs/4 (last reported)", "waiting", "north (offline)", "-", "window, until 2023-11-15 01:13:20Z"],
+    ]
+
+
+def test_sites_share_a_row_only_if_they_run_the_same(cli):
+    sites = {
+        "a": {"artifacts": ("signs/5",)},
+        "b": {"artifacts": ("signs/5",), "revisions": (40,)},
+        "c": {"artifacts": ("signs/4",), "pins": {"version": "4"}},
+        "d": {"artifacts": (), "is_uncertain": True, "online": False},
+        "e": {"pins": {"version": "3"}},
+        "f": {"has_fallen_back": True},
+    }
+    listed = tuple(
+        msgspec.structs.replace(fake_mic_holds.SIGNS.sites[0], site=site, **fields)
+        for site, fields in sites.items()
+    )
+    cli.system.answers[Verb.APPLICATIONS] = applications.ApplicationsView(
+        (msgspec.structs.replace(fake_mic_holds.SIGNS, sites=listed),)
+    )
+    assert {row[2]: row[0] for row in version_rows(cli, "status")} == {
+        "a, b": "signs/5",
+        "c": "signs/4 (pinned)",
+        "d (offline)": "unknown",
+        "e": "revision 42 (pinned: version=3)",
+        "f": "the version before revision 42",
+    }
+    assert [row[2:4] for row in version_rows(cli, "status", "-o", "wide", "--site", "a,b")] == [
+        ["40", "b"],
+        ["42", "a"],
+    ]
 
 
 @pytest.mark.parametrize(

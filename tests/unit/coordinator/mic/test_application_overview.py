@@ -2,8 +2,10 @@
 
 import functools
 
+import msgspec
 import pytest
 
+from coordinator import names
 from coordinator.apitypes import applications, base, stages, views
 from tests.support import mic_world, simulated_chain
 
@@ -65,6 +67,24 @@ async def test_a_canary_keeps_its_version_while_another_application_is_released(
         chain.crashing.clear()
         chain.report()
         assert {one[0] for one in (await sites_of(chain, "shop")).values()} == {"current"}
+
+
+async def test_a_site_is_described_by_its_last_report_and_not_by_the_active_document(anyio_backend):
+    async with simulated_chain.running(3, document(pins={"b002": "0"})) as chain:
+        chain.disconnect("b002")
+        await chain.apply(document("2", pins={"b001": "1"}), application="shop")
+        chain.report()
+        ack = chain.mic.ctx.convergence.facts[chain.ids["b003-a"]].ack
+        lost = msgspec.structs.replace(ack, version=names.Version(1, 1_000), epoch=names.Epoch(10, 1))
+        chain.tree.say(chain.ids["b003-a"], lost)
+        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))[
+            "applications"
+        ]
+        assert [(one["pins"], one["online"], one["is_uncertain"]) for one in shop["sites"]] == [
+            ({"version": "1"}, True, False),
+            ({"version": "0"}, False, False),
+            ({}, True, True),
+        ]
 
 
 async def test_a_document_without_the_key_has_no_applications(anyio_backend):
