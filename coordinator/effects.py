@@ -59,6 +59,20 @@ class Disk(Protocol):
         ...
 
 
+class Mounts(msgspec.Struct, frozen=True):
+    """A program's own view of the file system. A program for which it cannot be set up is not started."""
+
+    private_tmp: str
+    """If set, the directory that holds the program's own `/tmp` and `/var/tmp`. It is created if it is missing."""
+    read_only_system: bool
+    """Whether everything else is read-only, except `/dev`, `/proc`, `/sys` and the state and data directories."""
+    state_directories: tuple[str, ...]
+    """The role's state directory, and any other directory of the server in which the program keeps its files."""
+    server_directories: tuple[str, ...] = ()
+    """The directories that stay visible even if they lie in `/tmp`."""
+    data_directory: str = ""
+
+
 class Bounds(msgspec.Struct, frozen=True):
     """The user, groups and resource limits of a program. By default, a program inherits them from its parent."""
 
@@ -76,6 +90,9 @@ class Bounds(msgspec.Struct, frozen=True):
     """The directory of the cgroup v2 in which the program starts."""
     read_only: str = ""
     """A directory that even a program running as root cannot write to, if the server is permitted to mount."""
+    no_new_privileges: bool = False
+    """Whether setuid bits and file capabilities have no effect on the program and its descendants."""
+    mounts: Mounts | None = None
 
 
 class Command(msgspec.Struct, frozen=True):

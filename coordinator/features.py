@@ -103,6 +103,8 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "ready.done"),
     *parameters(7, "process", "stop.scope", "ready.address", "health.address"),
     *parameters(7, "job", "stop.scope", "ready.address", "health.address"),
+    *parameters(8, "process", "sandbox"),
+    *parameters(8, "job", "sandbox"),
     *parameters(4, "job", "command", readers=_SERVED),
     *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
     *parameters(5, "job", "parameters", "follows", readers=_SERVED),

@@ -18,6 +18,7 @@ _SAME = {
     **dict.fromkeys(("template", "extends"), "like"),
     **dict.fromkeys(("address", "addresses", "ip", "host"), "interfaces"),
     "restartpolicy": "restart",
+    "protectsystem": "read_only_system",
     "kind": "type",
     "tags": "labels",
 }
@@ -34,6 +35,9 @@ _INSTEAD = {
         "define one role for each instance, and use `like` to share a template between them",
     ),
     "count": ("like", "define one role for each instance, and use `like` to share a template between them"),
+    "nonewprivileges": ("sandbox", "write `sandbox: {no_new_privileges: true}`"),
+    "privatetmp": ("sandbox", "write `sandbox: {private_tmp: true}`"),
+    "protectsystem": ("sandbox", "write `sandbox: {read_only_system: true}`"),
     "roles": ("interfaces", "list the roles of a server in the top-level `structure` section"),
     "server": ("like", "place the role on a server in the `structure` section"),
     "site": ("like", "place the role on a server in the `structure` section"),

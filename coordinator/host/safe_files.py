@@ -52,6 +52,8 @@ class SymlinkPolicy(enum.Enum):
     """A program's link must lead to something that its user owns."""
     READABLE = enum.auto()
     """A program's link must lead to something that its user may read. This is enough for an operation that only reads."""
+    ROOTS = enum.auto()
+    """Like `OWNED`, but the link itself must belong to root, so that no program can have created it."""
 
 
 def is_less_privileged(user: int) -> bool:
@@ -340,12 +342,14 @@ def _resolve(
                 with _closing(child):
                     pending += reversed(pathlib.PurePath(os.readlink("", dir_fd=child)).parts)
                 users.update(filter(is_less_privileged, (status.st_uid, child_status.st_uid)))
+                if links is SymlinkPolicy.ROOTS and is_less_privileged(child_status.st_uid):
+                    raise UnsafePathError(f"{path} leads through a link that does not belong to root")
                 if links is SymlinkPolicy.NONE or (followed := followed + 1) > MAX_LINKS:
                     raise UnsafePathError(f"{path} leads through a link that cannot be followed")
             else:
                 os.close(handle)
                 handle, status = child, child_status
-        if links is SymlinkPolicy.OWNED and users - {status.st_uid}:
+        if links is not SymlinkPolicy.READABLE and users - {status.st_uid}:
             raise UnsafePathError(f"{path} leads through a program's link to the files of another user")
         _check_access(path, status, users, _READ)
         yield handle, status

@@ -13,12 +13,15 @@ import signal
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
 _AT_EMPTY_PATH = 0x1000
-_PR_SET_PDEATHSIG = 1
+_AT_FDCWD, _AT_RECURSIVE = -100, 0x8000
+_PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_PRIVATE, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x40000, 0x80000
-_MOVE_MOUNT = 429  # on all processors but Alpha and MIPS
-_JOIN_PEER_GROUP = 0x100 | 0x4 | 0x40  # MOVE_MOUNT_SET_GROUP, with two descriptors instead of paths
+_MS_REC, _OPEN_TREE_CLONE, _MOUNT_ATTR_RDONLY = 0x4000, 0x1, 0x1
+_OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442  # on all processors but Alpha and MIPS
+_BOTH_DESCRIPTORS = 0x4 | 0x40  # MOVE_MOUNT_F_EMPTY_PATH and MOVE_MOUNT_T_EMPTY_PATH
+_MOVE_MOUNT_SET_GROUP = 0x100
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
     424,
     434,
@@ -95,6 +98,34 @@ def enter_new_network_namespace() -> None:
     _check_result(_LIBC.unshare(_CLONE_NEWNET))
 
 
+def forbid_new_privileges() -> None:
+    """Make execve(2) ignore setuid bits and file capabilities, in this process and all its descendants."""
+    _check_result(_LIBC.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))))
+
+
+def enter_new_mount_namespace() -> None:
+    """Move this process to a new mount namespace, which receives the machine's later mounts but passes none back."""
+    _check_result(_LIBC.unshare(_CLONE_NEWNS))
+    _mount(None, "/", _MS_REC | _MS_SLAVE)
+
+
+def clone_mount_tree(directory: int) -> int:
+    """Return a descriptor for a detached bind mount of a directory and the mounts below it; see open_tree(2)."""
+    flags = _OPEN_TREE_CLONE | os.O_CLOEXEC | _AT_EMPTY_PATH | _AT_RECURSIVE
+    return _checked_syscall(_OPEN_TREE, directory, b"", flags)
+
+
+def attach_mount_tree(tree: int, directory: int) -> None:
+    """Mount the result of `clone_mount_tree` on a directory."""
+    _checked_syscall(_MOVE_MOUNT, tree, b"", directory, b"", _BOTH_DESCRIPTORS)
+
+
+def make_mount_tree_read_only(path: str) -> None:
+    """Make a mount and all mounts below it read-only in this namespace; see mount_setattr(2)."""
+    attributes = bytes((ctypes.c_uint64 * 4)(_MOUNT_ATTR_RDONLY))
+    _checked_syscall(_MOUNT_SETATTR, _AT_FDCWD, os.fsencode(path), _AT_RECURSIVE, attributes, len(attributes))
+
+
 def mounts_propagate(directory: str) -> bool:
     """Return whether the machine will see the mounts that a process makes after `mount_read_only(directory)`. That
     takes shared mounts, as under systemd, and Linux 5.15; see mount_namespaces(7) and move_mount(2).
@@ -139,8 +170,7 @@ def _mount_id(path: str) -> int:
 
 
 def _join_peer_group(member: int, mount: int) -> None:
-    number, *descriptors, flags = map(ctypes.c_long, (_MOVE_MOUNT, member, mount, _JOIN_PEER_GROUP))
-    _check_result(_LIBC.syscall(number, descriptors[0], b"", descriptors[1], b"", flags))
+    _checked_syscall(_MOVE_MOUNT, member, b"", mount, b"", _MOVE_MOUNT_SET_GROUP | _BOTH_DESCRIPTORS)
 
 
 def _mount(source: str | None, target: str, flags: int) -> None:
@@ -149,8 +179,9 @@ def _mount(source: str | None, target: str, flags: int) -> None:
     )
 
 
-def _checked_syscall(*arguments: int) -> int:
-    return _check_result(_LIBC.syscall(*map(ctypes.c_long, arguments)))
+def _checked_syscall(*arguments: int | bytes) -> int:
+    converted = (ctypes.c_long(value) if isinstance(value, int) else value for value in arguments)
+    return _check_result(_LIBC.syscall(*converted))
 
 
 def _check_result(result: int) -> int:

@@ -32,6 +32,7 @@ from nodeagent.roles.programs import (
     program,
     readiness,
     run_record,
+    sandbox,
     server_order,
     startup,
     watching,
@@ -88,6 +89,7 @@ class ProcessRole:
             return
         self._tree = process_tree.ProcessTree(context, params.stop)
         await self._tree.clean_up()
+        await sandbox.remove_private_tmp(context)
         await own_address.wait_before_port_check(self._program)
         await startup.install(self._program)
         await server_order.wait_for_dependencies(
@@ -180,6 +182,7 @@ class ProcessRole:
         if self._activity is not None:
             await self._activity.on_stopped(anyio.current_time() - began_s)
         self._program.files.discard()
+        await sandbox.remove_private_tmp(context)
 
     async def postpones_restart(self) -> str:
         """Run the program's `restart_when` check. Return why a planned restart must wait, or an empty string."""

@@ -116,6 +116,24 @@ class Limits(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """The CPU limit as a percentage of one processor. For example, `50%` is half of one processor."""
 
 
+class Sandbox(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Restrictions on the program, its hooks and its probes. A server that cannot provide one rejects the role."""
+
+    no_new_privileges: bool = False
+    """If true, setuid bits and file capabilities have no effect, as with systemd's `NoNewPrivileges=yes`."""
+    private_tmp: bool = False
+    """If true, the role has its own `/tmp` and `/var/tmp`, as with systemd's `PrivateTmp=yes`."""
+    read_only_system: bool = False
+    """If true, the file system is read-only, as with systemd's `ProtectSystem=strict`. The state directory and
+    `data_directory` stay writable.
+    """
+
+    @property
+    def needs_mounts(self) -> bool:
+        """Whether the program has its own view of the file system."""
+        return self.private_tmp or self.read_only_system
+
+
 class Voters(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Selects the voters of a standby group by server name. In a name, `*` stands for any text."""
 
@@ -306,6 +324,9 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "marker there, by which a deleted folder or an old image is recognised."
         ),
     ] = None
+    sandbox: Annotated[
+        Sandbox | None, _description("Restrictions on the privileges and the file system of the program.")
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -421,6 +442,8 @@ def can_reload(old: role.Params, new: role.Params) -> bool:
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
     visible = set(changed_names(old, new)).difference(QUIET)
+    if new.sandbox is not None and new.sandbox.needs_mounts and old.data_directory != new.data_directory:
+        return False  # the mounts of a running program do not change
     if new.reload is not None:
         visible.discard("files")
         if secret_params.differ_in_files_only(old.secrets, new.secrets, new.environment):

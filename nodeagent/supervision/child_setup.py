@@ -1,5 +1,5 @@
-"""Sets up a new process between fork and exec: resets its inherited signals, and sets its user, cgroup and
-limits.
+"""Sets up a new process between fork and exec: resets its inherited signals, and sets its user, cgroup, limits
+and sandbox.
 """
 
 import contextlib
@@ -12,11 +12,11 @@ import resource
 import signal as signals
 import subprocess
 import termios
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from coordinator import effects
 from coordinator.host import safe_files
-from coordinator.support import syscalls
+from coordinator.support import redaction, syscalls
 
 PR_SET_PDEATHSIG = 1
 _IOPRIO_WHO_PROCESS = 1
@@ -24,6 +24,7 @@ _IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30}.get(
     platform.machine()
 )  # glibc has no function for it
 _LIBC = ctypes.CDLL(None, use_errno=True)
+_MESSAGE_BYTES = 2048  # less than a pipe holds
 _RESET = sorted(signals.valid_signals() - {signals.SIGKILL, signals.SIGSTOP})
 
 
@@ -45,10 +46,12 @@ def prepare(
     `starter` is the pid of the parent process. If `starter` is given, the new process receives SIGTERM when its
     parent exits. With `has_terminal`, its standard input becomes its controlling terminal. `directory` is the
     working directory, which root has entered by then. If a program's link leads there, the user must be able to enter it too.
+    Raises `OSError` if the directories of the sandbox are unusable.
     """
     if starter is None and bounds == effects.Bounds():
         return None
     expected = stat_directory(directory) if directory and bounds.user > 0 else None
+    enter_sandbox = _prepare_sandbox(bounds, directory)
 
     def run() -> None:
         _reset_signals()
@@ -56,6 +59,7 @@ def prepare(
             fcntl.ioctl(0, termios.TIOCSCTTY, 0)
         if bounds.control_group:
             _enter_cgroup(bounds.control_group)
+        enter_sandbox()  # before the limits, which may leave no memory or descriptors for it
         _apply_limits(bounds)
         if bounds.read_only:
             with contextlib.suppress(OSError):  # root in a container may not mount
@@ -70,14 +74,40 @@ def prepare(
     return run
 
 
-def _switch_user(bounds: effects.Bounds, expected: os.stat_result | None) -> None:
-    """Drop the privileges. Unless the working directory is the `expected` one, enter it again as the user."""
-    is_expected = expected is not None and os.path.samestat(expected, os.stat("."))  # noqa: PTH116 between fork and exec
+def _prepare_sandbox(bounds: effects.Bounds, directory: str) -> Callable[[], None]:
+    """Return the function with which a new process enters its sandbox, if it has one."""
+    mounts = bounds.mounts
+    if mounts is not None:
+        from nodeagent.supervision import mount_namespace  # noqa: PLC0415 few programs need it
+
+        binds = mount_namespace.plan_binds(mounts, directory)
+
+    def enter() -> None:
+        if mounts is not None:
+            mount_namespace.enter(binds, read_only_system=mounts.read_only_system)
+        if bounds.no_new_privileges:
+            try:
+                syscalls.forbid_new_privileges()
+            except OSError as error:
+                raise OSError(
+                    f"the kernel has rejected no_new_privileges ({redaction.reason(error)})"
+                ) from error
+
+    return enter
+
+
+def _set_ids(bounds: effects.Bounds) -> None:
     if bounds.group != -1:
         os.setgroups(bounds.groups)
         os.setgid(bounds.group)
     if bounds.user != -1:
         os.setuid(bounds.user)
+
+
+def _switch_user(bounds: effects.Bounds, expected: os.stat_result | None) -> None:
+    """Drop the privileges. Unless the working directory is the `expected` one, enter it again as the user."""
+    is_expected = expected is not None and os.path.samestat(expected, os.stat("."))  # noqa: PTH116 between fork and exec
+    _set_ids(bounds)
     if bounds.user > 0 and not is_expected:
         os.chdir(os.getcwd())  # noqa: PTH109 between fork and exec
 
@@ -96,15 +126,55 @@ def can_set_limits(bounds: effects.Bounds) -> bool:
     The answer depends on capabilities and user namespaces, so the function starts a short-lived child process that
     tries to set them.
     """
+    return not _try_in_child(lambda: _apply_limits(bounds))
+
+
+def can_execute(bounds: effects.Bounds, directory: str, path: str) -> bool:
+    """Return whether the user in `bounds` may execute a file. A relative `path` starts at the working `directory`."""
+
+    def attempt() -> None:
+        _set_ids(bounds)
+        if not (os.access(path, os.X_OK) and os.path.isfile(path)):  # noqa: PTH113 never raises
+            raise PermissionError(path)
+
+    return not _try_in_child(attempt, directory)
+
+
+def find_sandbox_problem(bounds: effects.Bounds, directory: str, files: Sequence[str] = ()) -> str:
+    """Return why a child of this process cannot enter the sandbox in `bounds`, or why it would miss one of the `files` there.
+    Return an empty string if there is no problem. Raises the same errors as `prepare`.
+    """
+    enter_sandbox = _prepare_sandbox(bounds, directory)
+
+    def attempt() -> None:
+        enter_sandbox()
+        for path in files:
+            if not os.path.isfile(path):  # noqa: PTH113 never raises
+                raise OSError(f"private_tmp hides the command {path}; move it out of /tmp and /var/tmp")
+
+    return _try_in_child(attempt, directory)
+
+
+def _try_in_child(action: Callable[[], None], directory: str | None = None) -> str:
+    """Call a function in a short-lived child process. Return the message of its error, or an empty string."""
+    reading, writing = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
 
     def attempt() -> None:
         try:
-            _apply_limits(bounds)
-        except (OSError, ValueError):
+            action()
+        except (OSError, ValueError) as error:
+            os.write(writing, os.fsencode(redaction.reason(error))[:_MESSAGE_BYTES])
             os._exit(1)
         os._exit(0)
 
-    return subprocess.call(["/"], preexec_fn=attempt) == 0  # the child exits before it would execute anything
+    try:
+        status = subprocess.call(["/"], cwd=directory, preexec_fn=attempt)  # it exits before the exec
+        if status < 0:
+            return f"signal {-status} has ended the attempt, as a SystemCallFilter= in the server's unit does"
+        return os.fsdecode(os.read(reading, _MESSAGE_BYTES)) if status else ""
+    finally:
+        os.close(reading)
+        os.close(writing)
 
 
 def _reset_signals() -> None:

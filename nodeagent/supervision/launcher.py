@@ -48,6 +48,8 @@ class LinuxLauncher:
         except subprocess.SubprocessError as error:  # a system call of `child_setup` has failed
             if command.bounds.user > 0:
                 safe_files.stat_target(pathlib.Path(command.directory), None)  # names a closed directory
+            if problem := child_setup.find_sandbox_problem(command.bounds, command.directory):
+                raise OSError(f"this server cannot provide the program's sandbox: {problem}") from error
             raise OSError(
                 "this server is not permitted to set the program's user, group, priority or limits"
             ) from error

@@ -25,8 +25,8 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects
-from coordinator.host import process_tree, procfs
-from coordinator.support import atomic_file, backoff
+from coordinator.host import logs, process_tree, procfs, safe_files
+from coordinator.support import atomic_file, backoff, redaction
 from nodeagent.supervision import control_group, launcher, reaping, spec
 
 MARK = "TIERCAST_NODE_DIRECTORY"
@@ -36,6 +36,8 @@ _ANY_MARK = f"{MARK}=".encode()
 RECORDS = "processes"
 ASK_FIRST_S, ASK_SLOWEST_S = 0.02, 0.5  # between two searches, each of which reads all of /proc
 GONE_WITHIN_S = 0.5  # per round; the longest time that the caller waits
+_PRIVATE_TMP = ".private-tmp"
+_LOG = logs.Log("process")
 
 
 def marker_variables(directory: pathlib.Path, role: str = "") -> dict[str, str]:
@@ -149,7 +151,9 @@ async def signal_all(
 
 
 def kill_all(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """Kill all processes of the worker process or of one of its roles, and return the processes that were found."""
+    """Kill all processes of the worker process or of one of its roles, and return the processes that were found.
+    Without a `role`, the private temporary directories of all roles are deleted too.
+    """
     ended: dict[effects.ProcessId, None] = {}
     for _ in range(launcher.SWEEPS):
         present = find_processes(directory, role)
@@ -163,7 +167,24 @@ def kill_all(directory: pathlib.Path, role: str | None = None) -> tuple[effects.
     if spec.is_copied(directory):
         (directory / control_group.FILE).unlink(missing_ok=True)
     control_group.remove(directory, role)
+    if role is None:
+        remove_private_tmp(directory)
     return tuple(ended)
+
+
+def private_tmp_path(directory: pathlib.Path, role: str) -> pathlib.Path:
+    """Return the directory that holds the `/tmp` and `/var/tmp` of a role with `sandbox.private_tmp`."""
+    return directory / RECORDS / f"{role}{_PRIVATE_TMP}"
+
+
+def remove_private_tmp(directory: pathlib.Path, role: str | None = None) -> None:
+    """Delete the private temporary directories of one role, or of all roles of the worker process. A failure is logged."""
+    for path in (directory / RECORDS).glob(f"*{_PRIVATE_TMP}"):
+        if role is None or path == private_tmp_path(directory, role):
+            try:
+                safe_files.remove_tree(path, path.parent)
+            except OSError as error:
+                _LOG.warning("cannot delete a private /tmp", path=str(path), reason=redaction.reason(error))
 
 
 def _record_path(directory: pathlib.Path, role: str) -> pathlib.Path:

@@ -35,6 +35,17 @@ def plain(chain):
     chain.record.lift_keep(chain.branches)
 
 
+def set_role(chain, name, role_name, role):
+    """Add a role to a branch at once, or remove it if `role` is None. Return whether the change was accepted."""
+    with requested(chain) as result:
+        plain(chain)
+        roles = chain.branches[name].more_roles
+        roles.pop(role_name, None)
+        roles.update({role_name: role} if role else {})
+        result(done := chain.apply("--now", wait="10s"))
+    return done.returncode not in REJECTED
+
+
 def _request(chain, releases):
     for name, number in releases.items():
         chain.branches[name].release = number

@@ -16,17 +16,6 @@ def _calm_branches(chain):
     return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
-def _apply(chain, name, role):
-    """Add the worker to a branch, or remove it if `role` is None. Return whether the change was accepted."""
-    with changes.requested(chain) as result:
-        changes.plain(chain)
-        roles = chain.branches[name].more_roles
-        roles.pop("queue", None)
-        roles.update({"queue": role} if role else {})
-        result(done := chain.apply("--now", wait="10s"))
-    return done.returncode not in changes.REJECTED
-
-
 @step(_calm_branches)
 def drain_worker(chain, name):
     """The job of each server finishes, and `status` shows the wait."""
@@ -40,11 +29,11 @@ def drain_worker(chain, name):
     def have_all(suffix):
         return all((chain.root / f"{prefix}-{server}.{suffix}").exists() for server in servers)
 
-    is_added = _apply(chain, name, {"type": "process", "run_on": "all", "params": params})
+    is_added = changes.set_role(chain, name, "queue", {"type": "process", "run_on": "all", "params": params})
     is_running = is_added and chains.until(lambda: have_all("up"), 60)
     for server in servers:
         (chain.root / f"{prefix}-{server}.begin").touch()
-    if not (_apply(chain, name, None) and is_running):
+    if not (changes.set_role(chain, name, "queue", None) and is_running):
         return
     if not chains.until(lambda: "stop.timeout" in chain.run("status", "--site", name).stdout, 30):
         chain.record.violations.append(f"P7: status does not show that the workers of {name} are draining")

@@ -22,7 +22,14 @@ from nodeagent.roles import process_params, process_type
 from nodeagent.roles.programs import executables, finished, program_files
 from nodeagent.servershell.requests import exec_file, exec_upload
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import accounts, active_state, instance_data, launcher, shared_data
+from nodeagent.supervision import (
+    accounts,
+    active_state,
+    instance_data,
+    launcher,
+    mount_namespace,
+    shared_data,
+)
 
 pytestmark = pytest.mark.root
 USER = pwd.getpwnam("daemon")
@@ -149,6 +156,13 @@ def check_command(server):
         return refusal.detail
 
 
+def plan_sandbox(server):
+    private = server.layout.nodes / "private"
+    mounts = effects.Mounts(str(private), True, (str(server.state),), data_directory=f"{server.state}/data")
+    binds = mount_namespace.plan_binds(mounts, f"{server.state}/data")
+    assert not any(bind.source.path.is_relative_to(server.guarded) for bind in binds)
+
+
 def render(server):
     file = output_file.OutputFile(server.state / "data/file")
     file.remove_leftovers()
@@ -180,6 +194,7 @@ OPERATIONS = {
     upload: ("data", "data/file"),
     render: ("data", "data/file", "data/.file.reload", "data/.file.4194305.new"),
     check_command: ("data", "data/file"),
+    plan_sandbox: ("data",),
     delete: (*FOLDERS, "data"),
     lambda server: leave_system.remove_path(server.layout.state): ("data",),
 }
@@ -352,3 +367,52 @@ def test_a_running_program_that_replaces_its_files_gets_a_refusal_that_names_the
     assert refusal.value.code == "cannot_write"
     assert "state/role1/files" in refusal.value.detail
     assert server.snapshot() == before
+
+
+@pytest.mark.parametrize("name", ["file", "missing"])
+def test_the_check_of_a_command_reveals_nothing_that_is_closed_to_its_user(server, name):
+    closed = server.guarded / name
+    params = {"user": "daemon", "command": [str(closed)]}
+    assert executables.problems(process_type.TYPE.read(params)) == ()
+    with testing.Node(process_type.TYPE, server.layout.root) as node:
+        with pytest.raises(role.RoleRefusedError) as refusal:
+            node.start(params)
+        assert refusal.value.detail.startswith(
+            f"the user daemon has no permission to reach or execute {closed}"
+        )
+        with pytest.raises(role.RoleRefusedError) as refusal:
+            node.start({**params, "command": [name], "environment": {"PATH": str(server.guarded)}})
+        assert refusal.value.code == "command_missing"
+        script = {"text": f"#!{closed}\n", "mode": "0700"}
+        with pytest.raises(role.RoleRefusedError) as refusal:
+            node.start({**params, "command": ["{files}/run"], "files": {"run": script}})
+        assert refusal.value.code == "cannot_start"
+
+
+def test_a_command_is_checked_with_the_group_of_its_program(server):
+    command = pathlib.Path(shutil.copy("/bin/sleep", server.guarded.parent))
+    shutil.chown(command, "root", "bin")
+    command.chmod(0o750)
+    params = {"user": "daemon", "command": [str(command), "600"], "ready": {"exec": ["true"]}}
+    with testing.Node(process_type.TYPE, server.layout.root) as node:
+        node.start({**params, "group": "bin"})
+        with pytest.raises(role.RoleRefusedError) as refusal:
+            node.change(params)
+    assert refusal.value.code == "command_not_executable"
+
+
+def test_a_program_inherits_neither_groups_nor_descriptors_of_root(server):
+    script = "(id -G; ls /proc/$$/fd) > seen; touch started; exec sleep 600"
+    params = {"user": "daemon", "command": ["sh", "-c", script], "ready": {"exec": ["test", "-f", "started"]}}
+    groups = os.getgroups()
+    os.setgroups([0, 4242])
+    try:
+        with (
+            (server.guarded / "file").open() as file,
+            testing.Node(process_type.TYPE, server.layout.root) as node,
+        ):
+            os.set_inheritable(file.fileno(), True)
+            node.start(params)
+    finally:
+        os.setgroups(groups)
+    assert (server.layout.state / "role1/seen").read_text().split() == [str(USER.pw_gid), "0", "1", "2"]

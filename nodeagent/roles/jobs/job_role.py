@@ -20,7 +20,7 @@ from coordinator.host import logs, procfs
 from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
-from nodeagent.roles.programs import file_check, process_tree, program, startup
+from nodeagent.roles.programs import file_check, process_tree, program, sandbox, startup
 from nodeagent.supervision import job_folder, server_time
 
 CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
@@ -57,6 +57,7 @@ class JobRole:
             self._folder.record(), is_resumed=context.is_resumed, boot_id=procfs.boot_id()
         )
         await process_tree.ProcessTree(context, params.stop).clean_up()
+        await sandbox.remove_private_tmp(context)
         if (
             not context.is_resumed
         ):  # each run installs the program again, and reports a problem as its own failure
@@ -106,6 +107,7 @@ class JobRole:
                 await self._save()
             self._resources.close()
             self._program.files.discard()
+            await sandbox.remove_private_tmp(self._context)
 
     def report(self) -> role.Report:
         is_earlier_run = self._execution is not None and self._execution.program is not self._program
@@ -176,6 +178,7 @@ class JobRole:
             run, printed = await self._execution.perform(run, values, self._note_retry)
             with contextlib.suppress(OSError):  # the log has the output too
                 await anyio.to_thread.run_sync(self._folder.save_output, run.id, printed)
+            await sandbox.remove_private_tmp(self._context)
         self._execution = None
         _LOG.info("job finished", role=self._context.role, trigger=run.trigger, result=run.result)
         self._planner.finish(run, clock.wall())

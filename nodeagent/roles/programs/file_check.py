@@ -1,9 +1,11 @@
 """Runs a program's `check` command on its new files, in a temporary directory next to the files that are in use."""
 
+import anyio
+
 from coordinator import role
 from coordinator.support import redaction
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import captured, program
+from nodeagent.roles.programs import captured, program, sandbox
 
 CHECK_TIMEOUT_S = 30.0
 REHEARSED_S = 10.0  # the preparation of a revision waits for it
@@ -42,4 +44,7 @@ async def dry_run(params: process_params.ProcessParams, context: role.Context) -
         return refused.detail
     except OSError as problem:
         return f"cannot check the program on this server: {redaction.reason(problem)}"
+    finally:
+        with anyio.CancelScope(shield=True):
+            await sandbox.remove_private_tmp(context)  # the context is not that of the running role
     return ""

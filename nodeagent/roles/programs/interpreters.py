@@ -4,6 +4,7 @@ script itself, which is misleading.
 
 import os
 import pathlib
+import stat
 
 from coordinator import role
 from coordinator.host import safe_files
@@ -11,9 +12,9 @@ from coordinator.host import safe_files
 LINE_BYTES = 256  # as execve(2) reads
 
 
-def check_script_runnable(word: str, begin: bytes) -> None:
+def check_script_runnable(word: str, begin: bytes, user: int = 0) -> None:
     """Check that a script can be run. `word` is the command that names the script, and `begin` holds the script's
-    first bytes.
+    first bytes. An interpreter that is closed to `user` is not checked.
 
     Raises `RoleRefusedError` with the code `command_not_executable` if the `#!` line is missing, or
     `command_missing` if the interpreter does not exist.
@@ -24,11 +25,18 @@ def check_script_runnable(word: str, begin: bytes) -> None:
         )
     first_word = begin.removeprefix(b"#!").partition(b"\n")[0].strip(b" \t").partition(b" ")[0]
     interpreter = os.fsdecode(first_word) if begin.startswith(b"#!") else ""
-    if interpreter.startswith("/") and "\0" not in interpreter and not os.path.isfile(interpreter):  # noqa: PTH113 never raises
+    if interpreter.startswith("/") and "\0" not in interpreter and _is_missing(interpreter, user):
         ends = " (the script has Windows line endings)" if interpreter.endswith("\r") else ""
         raise role.RoleRefusedError(
             "command_missing", f"the interpreter {interpreter!r} of the script {word} does not exist{ends}"
         )
+
+
+def _is_missing(path: str, user: int) -> bool:
+    try:
+        return not stat.S_ISREG(safe_files.stat_target(pathlib.Path(path), None, max(user, 0)).st_mode)
+    except OSError as error:
+        return not isinstance(error, safe_files.LinkAccessDeniedError)
 
 
 def read_head(program: pathlib.Path) -> bytes:

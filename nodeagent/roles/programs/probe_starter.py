@@ -58,7 +58,8 @@ class ProbeRunner:
         outcome = await captured.run(launcher, command, within_s)
         self._successes = self._successes + 1 if outcome.is_success else 0
         # A starter with its own mount namespace could miss later mounts, which a probe may check.
-        if self._starter is None and self._successes >= self._required and not command.bounds.read_only:
+        has_mounts = command.bounds.read_only or command.bounds.mounts is not None
+        if self._starter is None and self._successes >= self._required and not has_mounts:
             try:
                 self._starter = _Starter(launcher, command)
             except OSError:

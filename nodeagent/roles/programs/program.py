@@ -12,6 +12,7 @@ import socket
 from collections.abc import Mapping
 
 import anyio
+import msgspec
 
 from coordinator import effects, role
 from coordinator.artifacts import store
@@ -19,7 +20,7 @@ from coordinator.config import artifact_references, secret_references
 from coordinator.host import compatibility, safe_files, settings
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
-from nodeagent.roles.programs import executables, program_files, resource_limits, secret_files
+from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
 from nodeagent.supervision import accounts, control_group, limit_note, orphans
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
@@ -153,7 +154,8 @@ class Program:
         """Check that this server has the program's directory, users and commands, and may set its limits.
 
         Otherwise, raise `RoleRefusedError` with the code `directory_missing`, `command_missing`,
-        `command_not_executable`, `user_missing`, `group_missing`, `not_root` or `limit_unavailable`.
+        `command_not_executable`, `user_missing`, `group_missing`, `not_root`, `limit_unavailable` or
+        `sandbox_unavailable`.
         """
         executables.check_directory(self.directory)
         search_path = self.environment()["PATH"]
@@ -161,9 +163,16 @@ class Program:
             self.files.directory / name: executables.PlannedFile(bool(text.mode & 0o111), text.data)
             for name, text in self.file_specs().items()
         }
+        own = (self.state, *map(pathlib.Path, self._artifact_folders.values()))
+        words = []
         for command in process_params.commands(self.params):
-            executables.check(self._expand_placeholders(command[0]), search_path, self.directory, planned)
+            # A program can run although its user may not execute a probe or a later hook.
+            is_required = command in {self.params.command, self.params.pre_start, self.params.check}
+            user = executables.User(self.account, own, self.context.server_directory if is_required else "")
+            words.append(self._expand_placeholders(command[0]))
+            executables.check(words[-1], search_path, self.directory, planned, user)
         resource_limits.check(self.params, may_lower=not self.context.view().second_schema)
+        sandbox.check(self._sandbox, self.directory, words)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
         """Check that the program's ports are free. The ports in `taken` are skipped, because the program already
@@ -256,10 +265,20 @@ class Program:
             folder, pathlib.Path(self.context.server_directory), self.account, self._base_directory
         )
 
+    @property
+    def _sandbox(self) -> effects.Bounds:
+        return effects.Bounds(
+            no_new_privileges=sandbox.forbids_new_privileges(self.params),
+            mounts=sandbox.describe_mounts(
+                self.params, self.context, str(self._base_directory), self.data_directory
+            ),
+        )
+
     def _user_and_limits(self) -> effects.Bounds:
         params, account = self.params, self.account
         group = self._cgroup()
-        return effects.Bounds(
+        return msgspec.structs.replace(
+            self._sandbox,
             user=account.user,
             group=account.group,
             groups=account.groups,

@@ -122,12 +122,8 @@ def remove(directory: pathlib.Path) -> None:
 def _delete_own_files(directory: pathlib.Path) -> None:
     links = [path.name for path in directory.glob("*") if _is_state_link(path)]
     for name in (*OWN, *links):
-        path = directory / name
-        if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path, ignore_errors=True)
-        else:
-            with contextlib.suppress(OSError):
-                path.unlink(missing_ok=True)
+        with contextlib.suppress(OSError):
+            safe_files.remove_tree(directory / name, directory)
     for pattern in ("*.grant", "*.state"):  # an old grant must not apply to a later role of the same name
         for path in (directory / active_state.FOLDER).glob(pattern):
             with contextlib.suppress(OSError):

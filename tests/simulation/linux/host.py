@@ -71,6 +71,7 @@ def _install_processes():
     process_tree.exited_children = frozenset
     control_group.root = lambda: None
     child_setup.reset_ignored_signals, child_setup.can_set_limits = (lambda: None), (lambda _bounds: True)
+    child_setup.find_sandbox_problem = lambda _bounds, _directory, _files=(): ""
     syscalls.inotify_init = _deny_inotify
     lock.holder_pid = _lock_holder
 

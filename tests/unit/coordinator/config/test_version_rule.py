@@ -58,3 +58,14 @@ def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running
     assert verdicts("position", {"n1": versions.InstalledVersions(5, {node.name: 3})}, restarting=()) == [
         True
     ]
+
+
+@pytest.mark.parametrize("kind", ["process", "job"])
+def test_neither_an_older_agent_nor_an_older_worker_gets_a_sandbox(kind):
+    plain = builders.written(builders.document())
+    plain["roles"]["web1"] = {"type": kind, "params": {"command": ["a"], "sandbox": {"private_tmp": True}}}
+    target = expansion.expand(msgspec.convert(plain, type(BEFORE.document)))
+    (node,) = (node for node in topology.nodes(target, "n1") if target.roles["web1"] in node.roles)
+    for installed in (versions.InstalledVersions(7), versions.InstalledVersions(8, {node.name: 7})):
+        (obstacle,) = versions.obstacles(BEFORE, target, CATALOGUE, {"n1": installed})
+        assert (obstacle.forbids, "sandbox" in obstacle.message, "n1" in obstacle.message) == (True,) * 3
