@@ -196,6 +196,8 @@ class _StepCountInserter(visitor.NodeTransformer):
             raise jinja2.TemplateSyntaxError(
                 "a file template cannot include, import or extend another template", node.lineno
             )
+        if isinstance(node, nodes.Filter) and node.name.startswith("_") and not _is_spelled_number(node):
+            raise jinja2.TemplateAssertionError(f"No filter named {node.name!r}.", node.lineno)
         if isinstance(node, nodes.For) and node.recursive:
             raise jinja2.TemplateSyntaxError(
                 "recursive loops are not supported; use a macro instead", node.lineno
@@ -214,6 +216,15 @@ class _StepCountInserter(visitor.NodeTransformer):
         if isinstance(node, nodes.Concat | nodes.Literal | nodes.Getitem) and _builds_a_value(node):
             return template_dialect.apply_filter("_weighed", node)
         return node
+
+
+def _is_spelled_number(node: nodes.Filter) -> bool:
+    """Return whether the lexer has inserted a filter. A template must not call the other internal filters, because
+    they are not metered and can take back steps.
+    """
+    return node.name == "_spelled" and all(
+        isinstance(child, nodes.Const) for child in node.iter_child_nodes()
+    )
 
 
 def _builds_a_value(node: nodes.Expr) -> bool:
@@ -244,6 +255,12 @@ class _Environment(template_dialect.Environment):
                 if isinstance(sequence, str | list | tuple) and isinstance(times, int):
                     _check_size(len(sequence) * times, is_text=isinstance(sequence, str))
         return _charge_size(super().call_binop(context, operator, _charge_size(left), _charge_size(right)))
+
+    def call_filter(self, name: str, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 any value of a template
+        """Call the filter that a template has named in `map`."""
+        if str(name).startswith("_"):
+            raise jinja2.TemplateRuntimeError(f"No filter named {name!r}.")
+        return super().call_filter(name, *args, **kwargs)
 
     def is_safe_callable(self, obj: object) -> bool:
         if isinstance(obj, Function | runtime.Macro | runtime.Undefined):
