@@ -153,6 +153,17 @@ IN_DOCUMENTS: Final = (
 )
 # fmt: on
 
+_COMPILED = AffectedComponents.COORDINATOR
+_NEW_COUNT = r'^(0$|")'
+IN_SOURCES: Final = (
+    Feature(8, "key", "grants", _COMPILED),
+    Feature(8, "key", "applications.*.templates.*.runs_with", _COMPILED),
+    Feature(8, "key", "roles.*.count", _COMPILED, _NEW_COUNT),
+    Feature(8, "key", "sites.*.roles.*.count", _COMPILED, _NEW_COUNT),
+    Feature(8, "key", "site_templates.*.roles.*.count", _COMPILED, _NEW_COUNT),
+)
+"""The keys of a source document that the compiler removes, by their dotted paths. Only a coordinator reads them."""
+
 REFERENCES: Final = behaviour(2, "a reference to another role")
 STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
@@ -173,6 +184,7 @@ UNVERIFIED_MAIL: Final = behaviour(
 UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", AffectedComponents.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 LONG_STOP: Final = behaviour(7, "a stop timeout above 40 s")
+GRANTS: Final = behaviour(8, "a grant", _RUN | AffectedComponents.COORDINATOR)
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 
 
@@ -195,6 +207,15 @@ def newer_parameters(
     for path, feature in newer_features("parameter", role_type, protocol):
         if any(map(feature.is_used_by, _values_at_path(params, path.split(".")))):
             yield path, feature
+
+
+def newer_source_keys(source: Mapping[str, Any], protocol: int) -> Iterator[Feature]:
+    """Yield the keys in the plain data of a source document that are newer than `protocol`."""
+    for feature in IN_SOURCES:
+        if feature.since > protocol and any(
+            map(feature.is_used_by, _values_at_path(source, feature.name.split(".")))
+        ):
+            yield feature
 
 
 def _values_at_path(value: object, path: list[str]) -> Iterator[object]:

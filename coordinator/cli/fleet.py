@@ -117,6 +117,7 @@ def find_generated_roles(client: api_client.Client, word: str, selector: selecti
     generated = [
         row for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)
     ] or [row for row in rows if role_copies.is_numbered_name(word, row.role, row.server, row.site)]
+    generated = generated or [row for row in rows if role_copies.is_companion_name(word, row.role)]
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
 

@@ -52,11 +52,16 @@ def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
     master = document_pair.master_site(expanded)
     result = []
     for placed in topology.roles_of_type(expanded, core_params.WS):
-        if placed.server is None or not (placed.site == master or placed.params.get("admin") is True):
+        if placed.server is None or not serves_admin_api(placed, master):
             continue
         former = expansion.listen_addresses(expanded.document.servers[placed.server], placed.interface)[1:]
         result.append(AdminEndpoint(placed.name, placed.server, placed.address, port(placed), former))
     return tuple(result)
+
+
+def serves_admin_api(web: expansion.PlacedRole, master: names.SiteName | None) -> bool:
+    """Return whether a web role serves the administration API."""
+    return web.params.get("admin") is True or web.site == master
 
 
 def is_system_wide_role(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:

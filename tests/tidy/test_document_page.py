@@ -83,7 +83,7 @@ def test_the_document_of_the_page_is_valid_without_a_warning(example: str) -> No
 
 
 def test_every_rule_stands_in_the_page_once() -> None:
-    assert [rule for rule, _, _ in STATIC.findall(TEXT)] == [f"S{number:02}" for number in range(20)]
+    assert [rule for rule, _, _ in STATIC.findall(TEXT)] == [f"S{number:02}" for number in range(21)]
     assert [rule for rule, _, _ in CHANGES.findall(TEXT)] == [f"D{number}" for number in range(1, 13)]
 
 

@@ -108,6 +108,7 @@ def select(client: api_client.Client, words: Sequence[str], selector: selection.
         matching = matching or {
             row.role for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)
         }
+        matching = matching or {row.role for row in rows if role_copies.is_companion_name(word, row.role)}
         if not matching:
             raise not_found(client, selector, word, [row.role for row in rows])
         selected |= matching

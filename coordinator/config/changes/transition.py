@@ -26,6 +26,7 @@ from coordinator.config.changes import (
     data_sets,
     diff,
     exec_warnings,
+    grant_warnings,
     key_warnings,
     removal_guard,
     returning_data,
@@ -165,17 +166,15 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     )
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
-    of_keys = tuple(
-        RuleWarning("keys", text) for text in key_warnings.warnings(before, expanded, older or {})
-    )
+    lasting = _lasting_warnings(before, expanded, older or {})
     if live and target == live[0].document:
-        return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
+        return Plan("unchanged", difference, warnings=lasting, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.RoleAction.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
     obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes)
     obstacles += unreadable + _skipped_server_data_risks(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
-    warnings += data_warnings + of_keys
+    warnings += data_warnings + lasting
     texts_by_rule = {
         "exec": exec_warnings.coordinator_exec_warnings(before, expanded),
         "standby": data_sets.warnings(before, expanded),
@@ -186,6 +185,16 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     removals = removal_guard.count_removals(before.document, target, difference)
     return Plan(
         "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
+    )
+
+
+def _lasting_warnings(
+    old: expansion.Expanded, new: expansion.Expanded, older: versions.Older
+) -> tuple[RuleWarning, ...]:
+    """Return the warnings that a plan shows even if the document is unchanged."""
+    return (
+        *(RuleWarning("keys", text) for text in key_warnings.warnings(old, new, older)),
+        *(RuleWarning("grants", text) for text in grant_warnings.outdated_server_warnings(new, older)),
     )
 
 

@@ -1,6 +1,6 @@
 """Replaces each role that has a `count` with its numbered copies, after the role has been placed."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -16,19 +16,29 @@ def copy_name(name: str, index: int) -> str:
     return f"{name}-{index}"
 
 
+def name_without_index(role: layout.Role) -> str:
+    """Return the name that a role would have without `count`."""
+    return role.name.rpartition("-")[0] if role.index else role.name
+
+
 def expand(
-    document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
+    document: source.SourceDocument,
+    generated: layout.Layout,
+    collector: findings.Findings,
+    evaluate: Callable[[layout.Role], int],
 ) -> source.SourceDocument:
-    """Put the copies into `generated`, and return the document with their names in its `structure`. Raises
-    `LimitError` if there are too many roles.
+    """Put the copies into `generated`, and return the document with their names in its `structure`. `evaluate` returns
+    the number for a role whose `count` is a variable. Raises `LimitError` if there are too many roles.
     """
     copies, total = dict[layout.Role, Sequence[layout.Role]](), len(generated.roles)
     for role in generated.roles.values():
-        if count := role.definition.field("count"):
+        if (written := role.definition.field("count")) is not None:
+            count = written if isinstance(written, int) else evaluate(role)
+            generated.omitted.extend(() if count else (role,))
             total += count - 1
             layout.check_count("roles", total, limits.ROLES, role.definition.path("count"))
             copies[role] = [
-                msgspec.structs.replace(role, name=copy_name(role.name, index), index=index)
+                msgspec.structs.replace(role, name=copy_name(role.name, index), index=index, copies=count)
                 for index in range(1, count + 1)
             ]
     if not copies:

@@ -349,10 +349,13 @@ def _matches_sample_rendering(
         value = context.variable(match["argument"], placeholders.FillingComponent.SERVER)
         return match[0] if value is msgspec.UNSET else values.as_text(value)
 
+    meter = sandbox.StepCounter()
     try:
-        wanted = _render(context, leaf, compiled, sandbox.StepCounter(), sample)
+        wanted = _render(context, leaf, compiled, meter, sample)
     except (*template_errors.FAILURES, sandbox.LimitExceededError):
         return True  # the samples do not suit this template
+    finally:
+        context.shared.sample_steps += meter.steps
     filled = late_values.fill_placement
     return filled(filled(wanted)) == filled(
         filled(result)

@@ -21,6 +21,7 @@ from coordinator.config import (
     core_params,
     expansion,
     findings,
+    grants,
     maintenance_windows,
     model,
     networks,
@@ -32,9 +33,11 @@ from coordinator.config import (
 )
 from coordinator.config.compiler import (
     application_sources,
+    companion_roles,
     counted_roles,
     defaults,
     exec_settings,
+    grant_checks,
     layout,
     origins,
     parameters,
@@ -81,19 +84,32 @@ def compile_source(
     document = application_sources.hoist_templates(document, collector)
     written_templates, document = document.templates, role_templates.resolve(document, collector)
     document = type_names.resolve(document, catalogue, system)
+    anchors, usage = companion_roles.anchor_templates(document, collector), unused_variables.Usage()
     try:
+        grant_checks.check_declarations(document, collector)
         generated = layout.build(document, collector, system)
         application_sources.assign_site_variables(document, generated, collector)
         if not findings.has_errors(collector.result()):
             document = defaults.apply(document, generated, system, collector)
-            document = counted_roles.expand(document, generated, collector)
+            of_counts = values.SharedState(document, generated, collector, numbers, system)
+            document = counted_roles.expand(
+                document, generated, collector, functools.partial(_evaluate_count, of_counts, usage)
+            )
+            companion_roles.expand(document, anchors, generated, collector)
         if findings.has_errors(collector.result()):
             return None
         shared = values.SharedState(document, generated, collector, numbers, system)
-        return _Flattener(shared, catalogue, written_templates).compile(memo)
+        return _Flattener(shared, catalogue, written_templates, usage).compile(memo)
     except layout.LimitError as error:
         collector.add(error.finding)
         return None
+
+
+def _evaluate_count(shared: values.SharedState, usage: unused_variables.Usage, role: layout.Role) -> int:
+    context = values.PlaceholderFiller(shared, role, {})
+    count = context.count()
+    usage.record(context.scopes, context.mentioned)
+    return count
 
 
 class _Shape(msgspec.Struct, eq=False):
@@ -136,6 +152,7 @@ class _Flattener:
         shared: values.SharedState,
         catalogue: role_api.Catalogue,
         written_templates: role_templates.Templates,
+        usage: unused_variables.Usage,
     ) -> None:
         self._shared = shared
         self._catalogue = catalogue
@@ -153,7 +170,7 @@ class _Flattener:
         self._implied = dict(self._create_implied_templates())
         self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
         self._size = 0
-        self._usage = unused_variables.Usage()
+        self._usage = usage
 
     def compile(self, memo: site_memo.Memo | None) -> Compiled:
         generated = self._shared.layout
@@ -178,13 +195,27 @@ class _Flattener:
             "structure": self._flat_structure(),
             "applications": application_sources.flat_section(self._source, templates),
         }
-        if not findings.has_errors(self._shared.collector.result()):
-            self._usage.warn(self._source, generated, self._shared.collector)
         document = model.Document(**sections)
+        if not findings.has_errors(self._shared.collector.result()):
+            self._record_omitted_roles()
+            self._usage.warn(self._source, generated, self._shared.collector)
+            companion_roles.check_standbys(document, self._source, generated, self._shared.collector)
+            if self._source.grants:
+                grant_checks.Checker(document, self._shared, self._origins, self._catalogue).check()
+                document = grant_checks.force_no_new_privileges(document, self._source.grants)
         schema = (
             model.SOURCE_SCHEMA if any(second_schema.paths_requiring_schema_2(document)) else model.SCHEMA
         )
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
+
+    def _record_omitted_roles(self) -> None:
+        """Count the variables as used that a role would use if its `count` were not 0."""
+        for role in self._shared.layout.omitted:
+            shape = self._shared_settings(role.definition)
+            context = values.PlaceholderFiller(self._shared, role, shape.params, shape.kind, quiet=True)
+            for leaf in shape.leaves:
+                self._evaluate_parameter(context, shape, leaf)
+            self._usage.record(context.scopes, context.mentioned)
 
     def _filled_roles(self, memo: site_memo.Memo | None) -> list[_FilledParams]:
         """Fill in all roles of the layout, or take them from `memo` if their site is unchanged."""
@@ -206,7 +237,7 @@ class _Flattener:
                 continue
             work, reports = sites[site], collector.reports
             shared.account = work.account
-            work.roles.append(self._fill_params(role, work.usage))
+            work.roles.append(self._fill_within_share(role, work.usage))
             work.has_findings |= collector.reports != reports
             result.append(work.roles[-1])
         shared.account = values.SiteUsage()
@@ -215,6 +246,29 @@ class _Flattener:
         if memo and not findings.has_errors(collector.result()):
             memo.keep(inputs, sites)
         return result
+
+    def _fill_within_share(self, role: layout.Role, usage: unused_variables.Usage) -> _FilledParams:
+        """Fill in a role, and charge the work to its application if that has a grant."""
+        shared, owner = self._shared, self._granted_owner(role.definition.field("like"))
+        if owner is None:
+            return self._fill_params(role, usage)
+        steps, filled_values = shared.template_steps + shared.sample_steps, shared.account.values
+        result = self._fill_params(role, usage)
+        work = {
+            (owner, "steps"): shared.template_steps + shared.sample_steps - steps,
+            (owner, "values"): shared.account.values - filled_values,
+        }
+        shared.account.granted_work.update(work)
+        total = shared.granted_work
+        total.update(work)
+        path = source.template_path(self._source, role.definition.field("like"))
+        grant_checks.check_work(owner, total[owner, "steps"], total[owner, "values"], path)
+        return result
+
+    def _granted_owner(self, template: str | None) -> str | None:
+        """Return the application of a template, if that application has a grant."""
+        owner = source.template_owners(self._source).get(template) if self._source.grants else None
+        return owner if owner in self._source.grants else None
 
     def _create_implied_templates(self) -> Iterator[tuple[Path, str]]:
         """Create role templates automatically, and yield the source path and the name of each. All roles from one
@@ -235,6 +289,10 @@ class _Flattener:
             ):
                 name, number = str(path[-1]), 1
                 while name in self._templates:
+                    if owner := self._granted_owner(name):
+                        message = f"the grant of {owner} does not allow the template name {name}, which {findings.format_path(path)} already uses"
+                        own = source.template_path(self._source, name)
+                        self._shared.collector.error(grants.RULE, own, message, "rename the template")
                     number += 1
                     name = f"{path[-1]}-{number}"
                 self._templates[name] = model.Template(
@@ -277,9 +335,7 @@ class _Flattener:
         )
 
     def _check_run_on(self, definition: layout.RoleDefinition, shape: _Shape) -> None:
-        run_on = definition.field("run_on")
-        follows_labels = isinstance(run_on, source.Selection) and run_on != source.Selection()
-        if follows_labels and shape.enabled and self._is_stateful(shape):
+        if definition.follows_labels and shape.enabled and self._is_stateful(shape):
             self._shared.collector.error(
                 "S05",
                 definition.path("run_on"),
@@ -382,12 +438,26 @@ class _Flattener:
         for (like, keys), value in self._common.items():
             by_template[like].append((keys, value))
         only_extended = {template.like for template in self._source.templates.values()}
+        if self._source.grants:
+            only_extended |= self._unused_shared_templates(filled, only_extended)
         only_extended -= {item.shape.role.like for item in filled} if any(only_extended) else set()
         return {
             name: _flat_template(template, by_template[name])
             for name, template in self._templates.items()
             if name not in only_extended
         }
+
+    def _unused_shared_templates(self, filled: list[_FilledParams], extended: set[str | None]) -> set[str]:
+        """Return the top-level templates that nothing uses, and warn about them. A document with grants omits them, or
+        else a team would change the shared part by extending one.
+        """
+        used = {item.shape.role.like for item in filled} | extended
+        unused = {name for name in self._source.templates if name not in used} - set(
+            source.template_owners(self._source)
+        )
+        for name in sorted(unused):
+            self._shared.collector.warn("S06", ("templates", name), f"no role uses the template {name}")
+        return unused
 
     def _flat_role(
         self, role: layout.Role, item: _FilledParams, templates: Mapping[str, model.Template]

@@ -50,6 +50,10 @@ class RoleDefinition(msgspec.Struct, eq=False):
                 return value
         return None
 
+    @property
+    def follows_labels(self) -> bool:
+        return isinstance(run_on := self.field("run_on"), source.Selection) and run_on != source.Selection()
+
     def path(self, name: str) -> Path:
         """Return the source path at which a field of the role is set. If the field is not set, return the path of
         the role itself.
@@ -138,6 +142,9 @@ class Role(msgspec.Struct, eq=False):
     """The default `order`, if the role gets one."""
     index: int = 0
     """The number of this copy of a role that has a `count`."""
+    copies: int = 0
+    anchor: RoleDefinition | None = None
+    """The role beside which `runs_with` has placed this one."""
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -148,6 +155,10 @@ class Layout(msgspec.Struct, frozen=True):
     roles: dict[str, Role] = {}
     defaults: set[Path] = set()
     """The source paths that stand for default values, and at which nothing is written."""
+    omitted: list[Role] = []
+    """The roles whose `count` is 0."""
+    short_names: dict[Role, Sequence[Mapping[str, Role]]] = {}
+    """The further names that `runs_with` lets each role use, starting with the nearest roles."""
 
     def break_cycles(self) -> None:
         """Break the reference cycles between sites, servers and roles, so that their memory is freed without a full
@@ -195,7 +206,7 @@ def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
     """Return the variables that are in scope for a role, starting with the most specific ones."""
     owner = source.template_owners(document).get(role.definition.field("like"))
     return (
-        *_variable_scopes(role.definition.layers),
+        *_variable_scopes((role.anchor or role.definition).layers),
         *(role.server.scopes if role.server else ()),
         *(role.site.application_scopes.get(owner, ()) if role.site and owner is not None else ()),
         *(role.site.scopes if role.site else ()),

@@ -43,7 +43,7 @@ class Origins:
         if section == ("templates",) and name in self.templates:
             return (*self.templates[name], *below)
         if section == ("templates",) and name in self._document.templates:
-            return self._best_matching_source_path(self._template_chain_paths(name), below)
+            return self.template_value_path(name, below)
         if section == ("applications",) and below == ("window",) and not self._at(path):
             return (*path[:2], "rollout", "window")
         return self._structure_value_path(path) if section == ("structure",) else path
@@ -65,6 +65,14 @@ class Origins:
             if below[3:] in {(), ("text",)} and self._depth((*file, "template")) > len(file):
                 return (*file, "template")
         return result
+
+    def template_value_path(self, template: str, below: Path) -> Path:
+        """Return the source path at which a template, or one that it extends, has a value."""
+        return self._best_matching_source_path(self._template_chain_paths(template), below)
+
+    def nearest_value(self, path: Path) -> object:
+        """Return what is written at a source path, or at the longest part of the path that exists."""
+        return self._at(path[: self._depth(path)])
 
     def _template_chain_paths(self, template: str | None) -> list[Path]:
         lineage = role_templates.inheritance_chain(self._document.templates, template)

@@ -67,7 +67,9 @@ def _report_broken_chain(
 
 
 def _extend(base: source.SourceTemplate, own: source.SourceTemplate) -> source.SourceTemplate:
-    inherited = {name: getattr(base, name) for name in _SETTINGS if getattr(own, name) is None}
+    inherited = {
+        name: getattr(base, name) for name in (*_SETTINGS, "runs_with") if getattr(own, name) is None
+    }
     params = expansion.merge_params(_without_replaced_texts(base.params, own.params), own.params)
     return msgspec.structs.replace(own, type=own.type or base.type, params=params, **inherited)
 

@@ -94,6 +94,8 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
     common = _digest(
         document.variables,
         applications,
+        sorted(document.grants),
+        [role.name for role in generated.omitted],
         document.templates,
         others,
         numbers.get(None),

@@ -14,6 +14,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import exec_policy, model, receivers
+from coordinator.config.grants import Grants
 from coordinator.config.model import describe
 from coordinator.support import units
 
@@ -84,9 +85,11 @@ class SourceRole(model.Role, frozen=True):
         describe("The pattern for the generated name of a role that belongs to a site or has `run_on`."),
     ] = None
     count: Annotated[
-        Annotated[int, msgspec.Meta(ge=1, le=COPIES)] | None,
+        Annotated[int, msgspec.Meta(ge=0, le=COPIES)]
+        | Annotated[str, msgspec.Meta(pattern=r"^\{var:\S+\}$(?!\n)", examples=["{var:workers}"])]
+        | None,
         describe(
-            "Runs this many copies on the role's server. Their names end in `-1`, `-2` and so on, and `{index}` is that number."
+            "Runs this many copies on the role's server. The number may be 0 or a variable. The names of the copies end in `-1`, `-2` and so on, and `{index}` is that number."
         ),
     ] = None
 
@@ -98,6 +101,12 @@ class SourceTemplate(model.Template, frozen=True):
         names.RoleTypeName("")
     )
     like: Annotated[str | None, describe("The template to extend.")] = None
+    runs_with: Annotated[
+        str | None,
+        describe(
+            "Another template of the same application. This template then runs beside each role of that template."
+        ),
+    ] = None
 
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -304,12 +313,13 @@ class SourceApplication(_Struct, frozen=True):
 
 
 class _WithApplications(model.Document, frozen=True, kw_only=True):
-    """Makes `applications` a keyword argument, so that the released fields of `SourceDocument` keep their positions."""
+    """Makes its fields keyword arguments, so that the released fields of `SourceDocument` keep their positions."""
 
     applications: Annotated[
         Mapping[str, SourceApplication],
         describe("The applications, which are released independently, by name."),
     ] = {}  # type: ignore[assignment]  # compiled to the base's type
+    grants: Annotated[Grants, describe("What each application may contain, by the application's name.")] = {}
 
 
 class SourceDocument(_WithApplications, frozen=True):

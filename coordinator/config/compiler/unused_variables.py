@@ -60,7 +60,9 @@ def _scopes(
         yield from (scope for scopes in site.application_scopes.values() for scope in scopes)
     for server in generated.servers.values():
         yield from server.scopes
-    for definition in dict.fromkeys(role.definition for role in generated.roles.values()):
+    for definition in dict.fromkeys(
+        role.definition for role in (*generated.roles.values(), *generated.omitted)
+    ):
         yield from (((*path, "variables"), layer.variables) for path, layer in definition.layers)
 
 

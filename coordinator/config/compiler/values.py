@@ -5,7 +5,9 @@ A reference to another role is not resolved here. It only gets the role's full n
 standby group. A placeholder with an error is left unchanged.
 """
 
+import collections
 import functools
+import re
 from collections.abc import Callable, Collection, Hashable
 from typing import Any
 
@@ -29,6 +31,8 @@ class SiteUsage(msgspec.Struct, eq=False):
     texts: dict[Hashable, str] = {}
     consulted: set[str | None] = set()
     """The sites on which the roles have looked something up. None stands for the whole system."""
+    granted_work: collections.Counter[tuple[str, str]] = msgspec.field(default_factory=collections.Counter)
+    """The `steps` and the `values` of each application that has a grant."""
 
 
 class SharedState:
@@ -48,6 +52,10 @@ class SharedState:
         self.layout = generated
         self.collector = collector
         self.has_counts = any(role.index for role in generated.roles.values())
+        self.omitted = {
+            key for role in generated.omitted for key in ((role.site, role.definition.key), role.name)
+        }
+        """The full names of the roles whose `count` is 0, and their sites with their short names."""
         self.scanner = parameters.PlaceholderScanner()
         self.account = SiteUsage()
         """The account of the site whose roles are being filled in."""
@@ -55,11 +63,15 @@ class SharedState:
         self._characters = 0
         self._values = 0
         self.template_steps = 0
+        self.sample_steps = 0
+        """The steps for rendering file templates with sample values, which count only for granted applications."""
+        self.granted_work = collections.Counter[tuple[str, str]]()
 
     def add(self, account: SiteUsage) -> None:
         """Count the work of an earlier compilation against the limits. A text may then be counted twice."""
         self._values += account.values
         self.template_steps += account.template_steps
+        self.granted_work.update(account.granted_work)
         self._characters += sum(len(text) for key, text in account.texts.items() if key not in self._texts)
         self._texts |= account.texts
 
@@ -236,12 +248,18 @@ class PlaceholderFiller:
 
     def find_role(self, name: str) -> layout.Role | None:
         """Resolve the name of a role: on the role's own server first, then on its site, then in the whole system."""
+        if role := self._find_in_application(name):
+            return role
         server, site = self.role.server, self.role.site
         role = (server.selected.get(name) if server else None) or (site.roles.get(name) if site else None)
         if role is None:
             role = self.shared.layout.roles.get(name)
             self.shared.record_site_dependency(None if role is None else role.site)
         return role
+
+    def _find_in_application(self, name: str) -> layout.Role | None:
+        nearby = self.shared.layout.short_names.get(self.role, ())
+        return next((roles[name] for roles in nearby if name in roles), None)
 
     def expand_short_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
         """Replace the short role names in `start_after` and `follows`, or the short server name in `standby_on`, with
@@ -260,11 +278,32 @@ class PlaceholderFiller:
         """Return the full name of a role, or those of all its copies if it has a `count`."""
         if not isinstance(name, str):
             return [name]
+        if role := self._find_in_application(name):
+            return [role.name]
         first = self.find_role(counted_roles.copy_name(name, 1)) if self.shared.has_counts else None
-        if first is not None and first.index:
-            base, count = first.name.rpartition("-")[0], first.definition.field("count")
-            return [counted_roles.copy_name(base, index) for index in range(1, count + 1)]
-        return [role.name if (role := self.find_role(name)) else name]
+        is_omitted = (self.role.site, name) in self.shared.omitted
+        if first is not None and first.index and (first.site is self.role.site or not is_omitted):
+            base = counted_roles.name_without_index(first)
+            return [counted_roles.copy_name(base, index) for index in range(1, first.copies + 1)]
+        role = self.find_role(name)
+        if role is not None and (role.site is self.role.site or not is_omitted):
+            return [role.name]
+        return [] if is_omitted or name in self.shared.omitted else [name]
+
+    def count(self) -> int:
+        """Return the number of copies for a role whose `count` is a variable, or 1 after an error."""
+        definition, reports = self.role.definition, self.shared.collector.reports
+        self.path = functools.partial(definition.path, "count")
+        text = as_text(self.text(definition.field("count"), Filler.COMPILER, typed=True))
+        if re.fullmatch(r"[0-9]{1,9}", text) and int(text) <= source.COPIES:
+            return int(text)
+        if reports == self.shared.collector.reports:
+            where = "".join(f" in {findings.format_path(path)}" for path in list(self.used.values())[:1])
+            message = (
+                f"`count` must be a whole number from 0 to {source.COPIES}, but it is {text[:40]!r}{where}"
+            )
+            self.error(definition.field("count"), message)
+        return 1
 
     def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
         """Report a validation error that points to `word` within the value that is being evaluated. Return `word`,

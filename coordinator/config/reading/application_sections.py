@@ -14,8 +14,9 @@ from typing import Any
 import msgspec
 
 from coordinator import errors
-from coordinator.config import applications, findings, model, yaml_output
-from coordinator.config.reading import positions, section_index
+from coordinator.config import applications, findings, grants, model, yaml_output
+from coordinator.config.compiler import source
+from coordinator.config.reading import empty_parts, positions, section_index
 from coordinator.config.reading.section_index import KEY, Files
 
 _Files = Sequence[tuple[str, str]]
@@ -25,6 +26,19 @@ _MARGIN = 2
 def declared_applications(files: _Files) -> frozenset[str]:
     """Return the applications that have a section."""
     return frozenset(section_index.build(tuple(files)).sections)
+
+
+def declared_grants(files: _Files) -> grants.Grants:
+    """Return the grants of a document, by application."""
+    written = {"grants": section_index.build(tuple(files)).grants}
+    filled = empty_parts.fill_empty_keys(written, source.SourceDocument)
+    try:
+        result: grants.Grants = msgspec.convert(filled["grants"], grants.Grants)
+    except msgspec.ValidationError:
+        raise errors.UsageError(
+            "the section `grants` is invalid", hint="run `tiercast validate` to see the errors"
+        ) from None
+    return result
 
 
 def changed_applications(one: _Files, other: _Files) -> frozenset[str]:

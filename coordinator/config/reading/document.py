@@ -15,7 +15,16 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
+from coordinator.config import (
+    findings,
+    grants,
+    model,
+    notation,
+    rollout_settings,
+    shape,
+    shape_hints,
+    validation,
+)
 from coordinator.config.compiler import flatten, running, site_memo, source, upgrade
 from coordinator.config.reading import (
     document_stream,
@@ -34,6 +43,7 @@ _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 _TYPOGRAPHIC = re.compile("'[\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb]")
 """Matches a quoted value in an error message if the value starts with a typographic quotation mark."""
 
+_Grants = grants.Grants
 _Finding = findings.Finding  # from Python 3.14 on, a field hides the module of its name
 
 
@@ -57,6 +67,8 @@ class Reading(msgspec.Struct, frozen=True):
     """Whether the result depends on the running system."""
     former: dict[names.SiteName, tuple[names.SiteName, ...]] | None = None
     """The sites for which a `tiercast/2` source writes `former`, with the written value. None for a flat document."""
+    grants: _Grants = {}
+    """The grants of a `tiercast/2` source, which the flat document does not have."""
 
     @property
     def valid(self) -> bool:
@@ -166,7 +178,12 @@ def read_traced(
             collector.add(_add_position(parts, warning, key=True))
         return TracedReading(
             Reading(
-                document, _sort_by_position(collector.result()), texts, system.is_consulted, _former(written)
+                document,
+                _sort_by_position(collector.result()),
+                texts,
+                system.is_consulted,
+                _former(written),
+                written.grants if isinstance(written, source.SourceDocument) else {},
             ),
             parts,
             written,

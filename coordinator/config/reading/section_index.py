@@ -61,6 +61,8 @@ class Index(msgspec.Struct, frozen=True):
     """The digest of each application's content."""
     rest: bytes
     """The digest of the content outside the sections."""
+    grants: Any = None
+    """The plain data under the key `grants`."""
 
     def piece_of(self, name: str) -> YamlDocumentEntry | None:
         return next((piece for piece in self.pieces if name in piece.sections), None)
@@ -100,7 +102,7 @@ def data_with_spelling(part: merge.ParsedPart) -> dict[str, Any]:
 def build(files: Files) -> Index:
     """Index the files of a document. Raises `UsageError`, with the file and the line, if they are unreadable."""
     parsed, collector = list(parts(files, needs_marks=True)), findings.Findings()
-    merge.join([part for _, _, part in parsed], collector, document_stream.RejectedPaths([], []))
+    plain = merge.join([part for _, _, part in parsed], collector, document_stream.RejectedPaths([], []))
     _raise_first_error(collector)
     for _, _, part in parsed:
         if not isinstance(part.value.get(KEY), dict | None):
@@ -110,7 +112,7 @@ def build(files: Files) -> Index:
     whole = _join_data(part for _, _, part in parsed)
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
-    return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest))
+    return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest), plain.get("grants"))
 
 
 def at_position(finding: findings.Finding, position: positions.Position) -> findings.Finding:

@@ -25,9 +25,11 @@ KEYS = {
         **_all(STEP, "schema general domains templates sites servers roles structure rollout keys"),
         **_all(STEP, "variables exec site_templates notify applications"),
         **_all(UNUSED, "aliases requirements overrides"),
+        "grants": UNUSED,
         "transition": "only the migration planner writes it",
     },
     "Application": _all(STEP, "variables sites rollout window templates"),
+    "Grant": _all(UNUSED, "users keys"),
     "ApplicationSite": _all(STEP, "variables"),
     "ApplicationRollout": {
         **_all(STEP, "stages stage_time keep keep_per auto_revert"),
@@ -68,6 +70,7 @@ KEYS = {
     },
     "Role": {
         "separate": (True,),
+        "runs_with": UNUSED,
         **_all(STEP, "type like order group params run_on name count"),
         **_all(UNUSED, "interface id enabled node variables"),
     },

@@ -2,9 +2,12 @@
 versions.
 """
 
+import json
+
 import pytest
 
 from coordinator.apitypes import base, compatibility
+from coordinator.config import model
 from coordinator.mic.state import failover
 from coordinator.support import group_states
 from tests.support import branches
@@ -44,6 +47,16 @@ async def test_an_outbox_is_an_obstacle_only_before_0_5():
         branches.document(change=lambda plain: plain.update(schema="tiercast/2", keys=keys)), 10
     )
     assert (await obstacles(chain, "0.4.0"), await obstacles(chain, "0.5.0")) == (["document"], [])
+
+
+async def test_a_grant_is_an_obstacle_although_only_the_source_has_it():
+    chain = await branches.Chain().open()
+    added = {"schema": "tiercast/2", "grants": {"signs": {"users": ["signs"]}}}
+    text = json.dumps(json.loads(model.canonical(branches.document())) | added)
+    request = base.Apply(source=base.Source(files=(base.File("system.json", text),)))
+    assert (await chain.ask(base.Verb.APPLY, request))[0] == ""
+    await chain.run(10)
+    assert await obstacles(chain, "0.6.0") == ["document"]
 
 
 async def test_a_rollout_in_progress_is_an_obstacle():
