@@ -3,7 +3,7 @@
 Invariants:
 
 - Every request reads its token and its keys from etcd with a quorum, as on the active coordinator.
-- A standby changes nothing, so it cannot audit a denial. It leaves such a request to the active coordinator, together
+- A standby has no term in which to write, so it cannot audit a denial. It leaves such a request to the active coordinator, together
   with the keys that only the active coordinator knows, and does not say why.
 """
 

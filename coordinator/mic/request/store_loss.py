@@ -8,7 +8,7 @@ from coordinator import errors
 from coordinator.mic.request import context
 from coordinator.store import port
 
-CHECK_INTERVAL_S = 1.0  # the check reads memory, and queries the store only after a mismatch
+CHECK_INTERVAL_S = 1.0  # with the built-in store, the check reads only memory unless it finds a mismatch
 
 
 async def check(ctx: context.RequestContext) -> float | None:
@@ -17,15 +17,20 @@ async def check(ctx: context.RequestContext) -> float | None:
     """
     if ctx.deps.lineage is None:
         return None
+    leader, is_due = ctx.leadership, False
     if not ctx.recovery:
         seen = [port.CommitPoint(one.group, one.index, one.term) for one in ctx.master.signs.points]
         try:
+            is_due = leader is not None and await leader.is_verification_due()
+            if is_due and isinstance(ctx.store, port.External):
+                ctx.store.advance_watches()  # the check then queries the store, even if nothing was written
             lost = await ctx.deps.lineage.lost(seen)
         except errors.TiercastError:
             return CHECK_INTERVAL_S  # the next check tries again
         if lost:
             ctx.require_recovery(ctx.state.version, lost[0])
-    is_intact = not ctx.recovery
-    if ctx.leadership is not None:
-        await ctx.leadership.record_verification(is_intact=is_intact)
-    return CHECK_INTERVAL_S if is_intact else None
+    if leader is not None and ctx.recovery:
+        await leader.withdraw_verification()
+    elif leader is not None and is_due:
+        await leader.record_verification()
+    return None if ctx.recovery else CHECK_INTERVAL_S

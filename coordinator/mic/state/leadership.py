@@ -69,15 +69,6 @@ async def other_leader_id(store: port.Store, server: names.ServerId) -> names.Se
     return None if lease_holder == server else lease_holder
 
 
-async def is_store_verified(store: port.Store) -> bool:
-    """Return whether the current leader has found the store intact. Return False if the store cannot be read."""
-    try:
-        verified, lease = await store.get(keys.VERIFIED_TERM), await store.get(keys.LEASE)
-    except errors.TiercastError:
-        return False
-    return verified is not None and lease is not None and verified.value == lease.value
-
-
 async def server_display_name(store: port.Store, server: names.ServerId) -> str:
     """Return a server's name for messages, or its id if the store has no membership record for it. Raises
     `NoQuorumError` if the store has no quorum.
@@ -126,7 +117,8 @@ class Leadership:
         self._factor = 1
         """The `lease_factor` of the current lease."""
         self._until = 0.0
-        self._is_verified = False
+        self._verified_revision = 0
+        """The revision at which this leader has last recorded that the store is intact, or 0."""
         self.is_alone = True
         """Whether the store has a single member, which no other process can open."""
         self._waiting = anyio.CancelScope()
@@ -282,12 +274,24 @@ class Leadership:
 
     # --- writing --------------------------------------------------------------------------------------------------
 
-    async def record_verification(self, *, is_intact: bool) -> None:
-        """Record for the standbys whether an external store is intact. Raises the same errors as `commit`."""
-        if is_intact != self._is_verified and isinstance(self._store, port.External):
-            key = keys.VERIFIED_TERM
-            await self.commit((commands.put(key, self._value) if is_intact else commands.delete(key),))
-            self._is_verified = is_intact
+    async def is_verification_due(self) -> bool:
+        """Return whether an external store has no verification of this term yet, or a standby has requested a newer
+        one (see `verification`). Errors of the store are passed on to the caller.
+        """
+        if not isinstance(self._store, port.External):
+            return False
+        request = await self._store.get(keys.VERIFICATION_REQUEST)
+        return self._verified_revision <= (0 if request is None else request.mod_revision)
+
+    async def record_verification(self) -> None:
+        """Record for the standbys that the store is intact. Raises the same errors as `commit`."""
+        self._verified_revision = await self.commit((commands.put(keys.VERIFIED_TERM, self._value),))
+
+    async def withdraw_verification(self) -> None:
+        """Stop the standbys from serving reads. Raises the same errors as `commit`."""
+        if self._verified_revision:
+            await self.commit((commands.delete(keys.VERIFIED_TERM),))
+            self._verified_revision = 0
 
     async def commit(
         self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()

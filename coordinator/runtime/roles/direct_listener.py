@@ -11,6 +11,7 @@ from coordinator.apitypes import kv
 from coordinator.config import core_params, expansion, model, public_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import streams
+from coordinator.mic.state import verification
 from coordinator.propagation import site_reader
 from coordinator.runtime.roles import etcd_listener
 from coordinator.store import port as store_port
@@ -82,13 +83,16 @@ class StandbyListener:
 
         self._backend = standby.Standby(store, context.clock)
         self.server = server.Server(self._backend, _tls(context, own_endpoints, keys))
+        self._verification = verification.Verification(store, context.clock)
 
-    def set_serving(self, *, is_serving: bool) -> None:
+    async def update(self, *, is_standby: bool) -> None:
         """Serve reads, or send all clients back to the active coordinator. An etcd that was unavailable may have been
         restored from a backup, which only the active coordinator can tell.
         """
-        self._backend.is_serving = is_serving
-        if not is_serving:
+        if not is_standby:
+            self._verification.reset()
+        self._backend.is_serving = is_standby and await self._verification.check()
+        if not self._backend.is_serving:
             self.server.disconnect_all()
 
 

@@ -258,8 +258,7 @@ class MicRole:
             self._move.mark_complete()
         await self._stand_by(self._store)
         if self._reads is not None:
-            reads, is_standby = self._reads, standby_report.code == "standby"
-            reads.set_serving(is_serving=is_standby and await leadership.is_store_verified(self._store))
+            await self._reads.update(is_standby=standby_report.code == "standby")
 
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:

@@ -7,7 +7,7 @@ import pytest
 from coordinator import errors
 from coordinator.apitypes import base, kv
 from coordinator.mic.request import store_loss
-from coordinator.mic.state import leadership
+from coordinator.mic.state import verification
 from tests.support import mic_world
 
 
@@ -32,14 +32,17 @@ class World(mic_world.World):
     def __init__(self):
         super().__init__()
         self.store = ExternalStore(self.clock)
+        self.standby = verification.Verification(self.store, self.clock)
 
     @property
     def means(self):
         return msgspec.structs.replace(super().means, lineage=self.store)
 
     async def is_verified_after_check(self, mic):
-        await store_loss.check(mic.ctx)
-        return await leadership.is_store_verified(self.store)
+        for _ in range(2):  # the standby's request comes between the two
+            await store_loss.check(mic.ctx)
+            is_verified = await self.standby.check()
+        return is_verified
 
 
 @pytest.mark.parametrize("is_reported_by_server", [False, True])
@@ -70,6 +73,34 @@ def test_each_leader_must_verify_the_store_itself():
         world.store.losses = ()
         assert await world.is_verified_after_check(second)
         await second.ctx.leadership.release()
-        assert not await leadership.is_store_verified(world.store)
+        assert not await world.standby.check()
+
+    anyio.run(run)
+
+
+@pytest.mark.parametrize("cause", ["start", "outage", "suspension"])
+def test_a_standby_does_not_trust_a_verification_that_may_come_from_a_copy(cause, monkeypatch):
+    async def fail(_key):
+        raise errors.NoQuorumError("no quorum")
+
+    async def run():
+        world = World()
+        mic, _tree = await world.open()
+        assert await world.is_verified_after_check(mic)
+        if cause == "start":
+            world.standby = verification.Verification(world.store, world.clock)
+        elif cause == "outage":
+            with monkeypatch.context() as patch:
+                patch.setattr(world.store, "get", fail)
+                assert not await world.standby.check()
+        else:
+            world.standby._checked_at -= 60
+        assert [await world.standby.check() for _ in range(3)] == [False] * 3
+        await store_loss.check(mic.ctx)
+        assert await world.standby.check()
+
+        revision = (await world.store.status()).revision
+        assert await world.is_verified_after_check(mic)
+        assert (await world.store.status()).revision == revision, "an idle system must not write"
 
     anyio.run(run)
