@@ -53,6 +53,7 @@ BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
 SETTLE_POLL_S = 0.1
 ANSWERED_S = 0.1  # sending a response takes about a millisecond
 AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
+_AFTER_WAIT = (kv_types.Watched, kv_types.Turn)
 
 _LOG = logs.Log("mic")
 
@@ -420,7 +421,7 @@ class Mic:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain)
             answer = await act(self.ctx, caller)
-            if isinstance(answer, kv_types.Watched):  # the token may have ended during the long poll
+            if isinstance(answer, _AFTER_WAIT):  # the token may have ended in the meantime
                 current = await self._reception.authenticate(caller, call.token, certified, is_ordered=True)
                 if current.person != caller.person:
                     raise errors.BusyError("your rights changed during the request", hint="try again")

@@ -160,6 +160,23 @@ def test_a_long_poll_delivers_no_change_after_the_end_of_its_token(system, stand
     assert peer.receive().code == "unauthenticated"
 
 
+@pytest.mark.parametrize("end", [revoke, expire])
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_wait_in_the_queue_of_a_lock_ends_with_its_token(system, end, is_released, monkeypatch):
+    monkeypatch.setattr(server, "RECHECK_S", 3600.0 if is_released else 0.05)
+    token = system.new_token("eve", ttl_s=3600.0)
+    system.request(V.KV_PUT, kv.Put(key="lock/1"))
+    revision = system.request(V.KV_PUT, kv.Put(key="lock/2"))["revision"]
+    peer = system.peer(token)
+    turn = kv.AwaitTurn(queue="lock/", key="lock/2", revision=revision, wait_s=25.0)
+    peer.send(request(1, frames.TURN, turn))
+    until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
+    end(system, token)
+    if is_released:
+        system.request(V.KV_DELETE, kv.Delete(key="lock/1"))
+    assert peer.receive().code == "unauthenticated"
+
+
 @pytest.mark.parametrize(
     ("is_authenticated", "data", "code"),
     [
