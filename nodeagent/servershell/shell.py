@@ -58,7 +58,7 @@ from nodeagent.servershell.downloads import (
     site_revision,
 )
 from nodeagent.servershell.local import local_keys, local_view, local_writes, restart_notice, view_socket
-from nodeagent.servershell.monitoring import machine_probe, own_metrics, timed
+from nodeagent.servershell.monitoring import machine_probe, own_metrics, standby_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import on_demand
@@ -405,6 +405,7 @@ class ServerShell:
         return (
             *own_metrics.metric_families(now, histories, machine_),
             *machine_facts.metric_families([({}, facts)]),
+            *await standby_metrics.read(self._layout),
         )
 
     async def _machine_facts(self, _request: None) -> machine_facts.Facts:

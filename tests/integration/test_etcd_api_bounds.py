@@ -13,7 +13,7 @@ from bench import ports
 from coordinator import limits, names
 from coordinator.api.etcd import listener, service, watches
 from coordinator.domains import accounts, scopes
-from coordinator.mic.keyspace import ceilings
+from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import of_system
 from coordinator.store import commands, port
 from coordinator.trust import authority, certificates, tokens
@@ -109,18 +109,13 @@ async def test_an_account_at_its_limit_of_streams_is_refused_and_a_full_port_ope
             await start_watch(user)
         assert "store/etcd-port-calls" in problem_ids()
         assert "store/etcd-port-connections" not in problem_ids()
-        totals = ctx.component(ceilings.EtcdPortTotals).resources
-        held, limit = totals["connections"]
-        await conditions.eventually(lambda: len(held) == 3)
-        assert await resource_metrics.read(shop.world, shop.mic, "etcd_port_usage") == {
-            "connections": 3,
-            "calls": 3,
-        }
-        assert await resource_metrics.read(shop.world, shop.mic, "etcd_port_limit") == {
-            "connections": limit,
-            "calls": 3,
-        }
-        totals["connections"] = held, 3
+        meter = ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT]
+        await conditions.eventually(lambda: next(meter()).amount == 3)
+        used = await resource_metrics.read(shop.world, shop.mic, "etcd_port_usage")
+        allowed = await resource_metrics.read(shop.world, shop.mic, "etcd_port_limit")
+        assert (used["connections"], used["calls"], allowed["calls"]) == (3, 3, 3)
+        assert allowed["connections"] == meter.__self__.http2.client_connections.limit
+        meter.__self__.http2.client_connections._limit = 3
         assert "store/etcd-port-connections" in problem_ids()
 
 

@@ -1,6 +1,5 @@
 """A coordinator with an in-memory store, its port for direct connections, and a web role, all in one background thread."""
 
-import collections
 import contextlib
 import pathlib
 import socket
@@ -38,8 +37,7 @@ class Standby:
     def __init__(self, system: "System") -> None:
         self.backend = direct_standby.Standby(system.mic.ctx.store, system.world.clock)
         self.backend.is_serving = True
-        self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
-        self.backend.count = lambda verb, code: self.requests.update([(verb, code)])
+        self.requests = self.backend.requests
         self.direct = direct_server.Server(self.backend, system.direct._tls)
         listener = socket.create_server((HOST, 0))
         listener.settimeout(0)

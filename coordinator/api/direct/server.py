@@ -5,9 +5,10 @@ Afterwards, it counts only against the limits of this module, so clients cannot 
 """
 
 import asyncio
+import math
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from coordinator import errors, limits
 from coordinator.api.direct import backend, session
@@ -15,11 +16,13 @@ from coordinator.api.etcd import budgets
 from coordinator.apitypes import frames
 from coordinator.hop import streams, tls_transport
 from coordinator.host import descriptors, logs
+from coordinator.mic.kv import limit_usage
 from coordinator.support import redaction
 
 SERVICE = streams.Service(frames.PREFACE, frames.REQUEST_BYTES, limits.HELLO_S)
 RECHECK_S = 2.0  # a stream without changes ends this long after its token
 CLOSE_S = 1.0  # for the calls in progress when the server closes
+SHARE = 4  # a token gets at most four fifths of what the other tokens leave, so that it cannot lock them out
 _KEEPALIVE = (
     (socket.TCP_KEEPIDLE, 30),
     (socket.TCP_KEEPINTVL, 10),
@@ -82,8 +85,7 @@ class Server:
         if self._is_closed or client.is_closed:
             raise _closed_error()
         token = self._tokens.get(client.token) or _Token(self._backend)
-        # A token gets at most four fifths of what the other tokens leave, so that it cannot lock them out.
-        if len(token.sessions) >= 4 * (self.limit - len(self.sessions)):
+        if len(token.sessions) >= SHARE * (self.limit - len(self.sessions)):
             raise errors.BusyError(f"too many direct connections (limit {self.limit})", hint="use HTTPS")
         self._tokens[client.token] = token
         token.sessions.add(client)
@@ -91,6 +93,14 @@ class Server:
         client.admit(token.checks)
         if self._rechecks is None or self._rechecks.done():
             self._rechecks = asyncio.get_running_loop().create_task(self._recheck())
+
+    def measure(self) -> Iterator[limit_usage.Usage]:
+        """Yield the port's usage. The limit of connections is the number at which the busiest token is refused."""
+        others = len(self.sessions) - max((len(token.sessions) for token in self._tokens.values()), default=0)
+        limit = others + math.ceil((self.limit - others) * SHARE / (SHARE + 1))
+        scope, budget = limit_usage.DIRECT_PORT, self._responses
+        yield limit_usage.Usage(scope, "connections", len(self.sessions), limit)
+        yield limit_usage.Usage(scope, "response bytes", budget.held_bytes, budget.unreserved_bytes)
 
     def _forget(self, client: session.Session) -> None:
         if client in self.sessions:

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import asyncio
+import collections
 import math
 from collections.abc import Iterable
 from typing import Final
@@ -17,7 +18,7 @@ import msgspec
 
 from coordinator import effects, errors, limits
 from coordinator.api.direct import backend
-from coordinator.apitypes import base, kv, routes
+from coordinator.apitypes import base, frames, kv, routes
 from coordinator.config import model, upward_keys
 from coordinator.domains import accounts
 from coordinator.mic import dispatch
@@ -31,6 +32,7 @@ from coordinator.support import rate_limit
 from coordinator.trust import signing
 
 DOCUMENT_S: Final = 0.5  # for accounts of the master domain, whose rights do not depend on the document
+_COUNTED: Final = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH, frames.STREAM})
 
 
 class _Rules(msgspec.Struct, frozen=True):
@@ -71,6 +73,7 @@ class Standby:
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self.ceilings = ceilings.Ceilings()
+        self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
         self.is_serving = False
         """Whether the store was intact and had an active coordinator at the last check."""
         self._clock = clock
@@ -99,7 +102,7 @@ class Standby:
         return operations.Feed(access, dispatch.decode(call.body, kv.Watch), streams.BATCH_COST)
 
     def count(self, verb: str, code: str) -> None:
-        """Do nothing, because only the active coordinator has metrics."""
+        self.requests[verb if verb in _COUNTED else "unknown", code] += 1
 
     async def _authorize(self, call: base.Call, verb: base.Verb) -> _Access:
         person, rules = await self._authenticate(call)

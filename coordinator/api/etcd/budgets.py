@@ -23,6 +23,11 @@ class PortMemoryBudget:
         """The claims that wait for room, oldest first, each with the size that it needs and its callback."""
 
     @property
+    def unreserved_bytes(self) -> int:
+        """The amount from which connections that already hold something must wait, or are refused."""
+        return self.port_bytes // 2
+
+    @property
     def is_contended(self) -> bool:
         """Whether a call is waiting while so much is held that other connections may be the cause."""
         return bool(self.waiting) and self.held_bytes > self.port_bytes // 2 - self.connection_bytes // 2

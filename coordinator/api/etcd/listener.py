@@ -5,7 +5,7 @@ The client certificate identifies the calling machine, and the token in the meta
 
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -32,7 +32,7 @@ from coordinator.api.http import server as http_server
 from coordinator.apitypes import base
 from coordinator.host import descriptors
 from coordinator.mic import service as mic_service
-from coordinator.mic.keyspace import ceilings
+from coordinator.mic.kv import limit_usage
 from coordinator.support import redaction, tcp
 from coordinator.trust import tls
 
@@ -162,7 +162,12 @@ class Listener(Port):
         methods = service.Service(served, certificates=certificates)
         gateway = json_gateway.Gateway(methods, ROWS)
         super().__init__(methods.grpc_methods(ROWS), gateway.serve, certificates=certificates)
-        served.ctx.component(ceilings.EtcdPortTotals).resources = {
-            "connections": (self.http2.client_connections, self.http2.client_connections.limit),
-            "calls": (self.http2.calls, http2_server.unreserved_calls()),
-        }
+        served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self._measure
+
+    def _measure(self) -> Iterator[limit_usage.Usage]:
+        scope, server = limit_usage.ETCD_PORT, self.http2
+        clients = server.client_connections
+        yield limit_usage.Usage(scope, "connections", len(clients), clients.limit)
+        yield limit_usage.Usage(scope, "calls", len(server.calls), http2_server.unreserved_calls())
+        for noun, budget in (("request bytes", server.requests), ("response bytes", server.responses)):
+            yield limit_usage.Usage(scope, noun, budget.held_bytes, budget.unreserved_bytes)

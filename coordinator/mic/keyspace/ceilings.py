@@ -6,7 +6,7 @@ Invariant: whether an account may hold one more depends only on what that accoun
 import contextlib
 import math
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Iterator, Sized
+from collections.abc import Iterator
 
 import anyio
 
@@ -135,14 +135,6 @@ class ResponsePace:
             self._busy_until[account] = max(self._busy_until[account], now) + duration_s
             turn.set()
         return delay_s
-
-
-class EtcdPortTotals:
-    """What all clients of the etcd port hold together. The port's listener fills in `resources`."""
-
-    def __init__(self) -> None:
-        self.resources: dict[str, tuple[Sized, int]] = {}
-        """For each plural noun, the live collection and the size at which the port begins to refuse clients."""
 
 
 class Ceilings:

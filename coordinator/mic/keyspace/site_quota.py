@@ -53,6 +53,10 @@ class SiteQuota:
                     excess, hint="delete published keys, or use a key that is not published"
                 )
 
+    def totals(self) -> dict[names.SiteName, tuple[int, int]]:
+        """Return the number and the size of the keys that are published to each site."""
+        return {site: _total(prefixes, self._used) for site, prefixes in self.sites.items()}
+
     def excess(self, site: names.SiteName) -> str:
         """Describe which limit on published keys a site exceeds, or return an empty string if the site is within
         its limits.
@@ -60,8 +64,12 @@ class SiteQuota:
         return _excess(site, self.sites[site], self._used)
 
 
+def _total(prefixes: tuple[bytes, ...], used: Mapping[bytes, list[int]]) -> tuple[int, int]:
+    return sum(used[prefix][0] for prefix in prefixes), sum(used[prefix][1] for prefix in prefixes)
+
+
 def _excess(site: names.SiteName, prefixes: tuple[bytes, ...], used: Mapping[bytes, list[int]]) -> str:
-    keys, size_bytes = (sum(used[prefix][column] for prefix in prefixes) for column in (0, 1))
+    keys, size_bytes = _total(prefixes, used)
     if keys > limits.PUBLISHED_KEYS:
         return f"too many keys would be published to site {site}: {keys} (limit {limits.PUBLISHED_KEYS})"
     if size_bytes > limits.PUBLISHED_BYTES:

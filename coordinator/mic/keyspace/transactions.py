@@ -8,7 +8,7 @@ acknowledged transaction is in the store, and a transaction whose outcome is unk
 import contextlib
 import hashlib
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
 import anyio
@@ -130,14 +130,6 @@ class Keyspace:
             self.usage.count_server_keys(templates, self._known_outboxes)
             self.usage.of_servers.set_servers(topology.site_by_server(document) if templates.both else {})
         return self.usage.of_servers
-
-    def largest_holders(self) -> Iterator[tuple[str, str, int, int]]:
-        """Yield each resource that is limited per account, the account that holds most of it, that amount, and the limit."""
-        counts = [(ceiling.noun, ceiling.by_account, ceiling.limit) for ceiling in self.ceilings]
-        records = self.records.by_account(self._clock.monotonic())
-        for noun, by_account, limit in (*counts, ("idempotency records", records, limits.KV_REPEATABLE)):
-            account, amount = next(iter(by_account.most_common(1)), ("", 0))
-            yield noun, account, amount, limit
 
     def remember_outboxes(self, templates: tuple[str, ...]) -> None:
         """Set the outboxes that the active document and earlier ones have listed."""

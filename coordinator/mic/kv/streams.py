@@ -4,7 +4,7 @@ and waiting in a lock's queue.
 
 import collections
 import contextlib
-from collections.abc import Callable, Iterator, Sized
+from collections.abc import Callable, Mapping
 
 import anyio
 
@@ -22,8 +22,6 @@ class DirectService:
 
     def __init__(self) -> None:
         self.list_endpoints: Callable[[], tuple[kv_types.Endpoint, ...]] = tuple
-        self.connections: Sized = ()
-        self.connection_limit = 0
         self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
         """The number of finished requests for each operation and error code."""
 
@@ -34,19 +32,11 @@ async def endpoints(
     return kv_types.Endpoints(endpoints=ctx.component(DirectService).list_endpoints())
 
 
-def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    service = ctx.component(DirectService)
-    yield measurements.value("direct_connections", "Direct connections of clients", len(service.connections))
-    yield measurements.value(
-        "direct_connections_limit", "The limit for direct connections of clients", service.connection_limit
-    )
-    yield measurements.labelled_values(
+def requests_metric(requests: Mapping[tuple[str, str], int]) -> measurements.Family:
+    return measurements.labelled_values(
         "direct_requests_total",
         "Requests answered on direct connections",
-        (
-            ({"operation": verb, "code": code or "ok"}, count)
-            for (verb, code), count in service.requests.items()
-        ),
+        (({"operation": verb, "code": code or "ok"}, count) for (verb, code), count in requests.items()),
     )
 
 

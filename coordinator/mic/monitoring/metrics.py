@@ -12,8 +12,7 @@ from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
-from coordinator.mic.keyspace import ceilings
-from coordinator.mic.kv import streams
+from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import role_lookup
@@ -80,7 +79,7 @@ async def metrics(
             *backlogs.metrics(ctx),
             *untaken.metrics(ctx),
             *_of_store(ctx, store),
-            *streams.metrics(ctx),
+            streams.requests_metric(ctx.component(streams.DirectService).requests),
         )
     )
 
@@ -337,16 +336,6 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
     if ctx.kv is not None:
         yield _value("kv_keys", "Number of the users' keys", ctx.kv.usage.keys)
         yield _value("kv_quota_keys", "Quota for the number of the users' keys", ctx.kv.usage.quota_keys)
-        holders = {noun.replace(" ", "_"): counts for noun, _account, *counts in ctx.kv.largest_holders()}
-        used, allowed = ({name: counts[index] for name, counts in holders.items()} for index in (0, 1))
-        yield _values("account_usage", "The most that one account holds of a resource", "resource", used)
-        yield _values("account_limit", "How much of a resource each account may hold", "resource", allowed)
         yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
         yield _value("kv_quota_bytes", "Quota for the users' keys and values", ctx.kv.usage.quota_bytes)
-    if totals := ctx.component(ceilings.EtcdPortTotals).resources:
-        used = {noun: len(held) for noun, (held, _limit) in totals.items()}
-        allowed = {noun: limit for noun, (_held, limit) in totals.items()}
-        yield _values("etcd_port_usage", "What all clients of the etcd port hold", "resource", used)
-        yield _values(
-            "etcd_port_limit", "The usage at which the etcd port refuses clients", "resource", allowed
-        )
+    yield from limit_usage.metrics(limit_usage.measure_coordinator(ctx))

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.apitypes import problems
 from coordinator.config import applications, references
 from coordinator.mic.outbox import backlogs, untaken
@@ -23,6 +23,7 @@ from coordinator.support import backlog, conditions, group_states, machine_facts
 
 STUCK_S = 900.0  # a change that takes longer deserves attention, even if it only waits for a download
 BACKLOG_S = backlogs.PROBLEM_S
+LARGE_BACKLOG_BYTES = 0.8 * limits.OUTBOX_BYTES  # the limit also counts the overhead of each entry
 GROUP_LAG_S = 10.0  # the state of a group can follow that of its servers this much later
 CLOCK_S = 60.0  # maintenance windows and schedules are given in minutes
 REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock in its ack
@@ -341,7 +342,10 @@ def _machine_problem(
 
 
 def _backlog_problem(server: str, known: backlog.Backlog | None) -> _Problem | None:
-    if known is None or not (known.is_full or known.damaged_files or known.age_s > BACKLOG_S):
+    if known is None:
+        return None
+    is_large = known.size_bytes > LARGE_BACKLOG_BYTES
+    if not (known.is_full or known.damaged_files or is_large or known.age_s > BACKLOG_S):
         return None
     waiting = f"the backlog is {known.summary}, and {wording.count(int(known.age_s // 60), 'minute')} old"
     severity, state, cause = (

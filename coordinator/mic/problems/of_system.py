@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import reverts
-from coordinator.mic.keyspace import ceilings, transactions
+from coordinator.mic.keyspace import transactions
+from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import deferrals, of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
@@ -18,7 +19,6 @@ from coordinator.trust import certificates
 FIRST_BACKUP_S = 86400.0  # the time to set up a system
 BACKUP_S = 2 * 86400.0  # a nightly backup may fail once
 MEMBER_SILENT_S, MEMBER_LAG = 30.0, 1000
-QUOTA_RATIO = 0.9
 DATABASE_RATIO = 0.8  # a full etcd stops configuration changes too, so the warning comes earlier
 
 _Problem = problems.OpenProblem
@@ -111,22 +111,12 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
 
 
 def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
-    if space.usage.keys > QUOTA_RATIO * space.usage.quota_keys:
-        cause = f"the number of keys is above {QUOTA_RATIO:.0%} of its limit of {space.usage.quota_keys}"
+    if space.usage.keys > limit_usage.WARNING_RATIO * space.usage.quota_keys:
+        cause = f"the number of keys is above {limit_usage.WARNING_RATIO:.0%} of its limit of {space.usage.quota_keys}"
         yield "keys", problems.WARNING, "the key-value store has too many keys", cause, "tiercast kv usage"
-    for noun, account, amount, limit in space.largest_holders():
-        if amount > QUOTA_RATIO * limit:
-            summary = f"an account is close to its limit of {noun}"
-            cause = f"{account} has more than {QUOTA_RATIO:.0%} of the {limit} that each account may have"
-            yield noun.replace(" ", "-"), problems.WARNING, summary, cause, "tiercast admin token list"
-
-
-def _etcd_port_problems(totals: ceilings.EtcdPortTotals) -> Iterator[tuple[str, str, str, str, str]]:
-    for noun, (held, limit) in totals.resources.items():
-        if len(held) > QUOTA_RATIO * limit:
-            summary = f"the etcd port is close to its limit of {noun}"
-            cause = f"its clients together have more than {QUOTA_RATIO:.0%} of {limit} {noun}"
-            yield f"etcd-port-{noun}", problems.WARNING, summary, cause, "tiercast admin token list"
+    if space.usage.size_bytes > limit_usage.WARNING_RATIO * space.usage.quota_bytes:
+        cause = f"the keys use more than {limit_usage.WARNING_RATIO:.0%} of their quota"
+        yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
 
 
 def _of_store(
@@ -144,12 +134,12 @@ def _of_store(
             cause,
             f"tiercast secret put {lost[0]}",
         )
-    if ctx.kv is not None and ctx.kv.usage.size_bytes > QUOTA_RATIO * ctx.kv.usage.quota_bytes:
-        cause = f"the keys use more than {QUOTA_RATIO:.0%} of their quota"
-        yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
     if ctx.kv is not None:
         yield from _quota_problems(ctx.kv)
-    yield from _etcd_port_problems(ctx.component(ceilings.EtcdPortTotals))
+    for usage in limit_usage.measure_coordinator(ctx):
+        if usage.is_near_limit:
+            part = usage.scope.problem_prefix + usage.noun.replace(" ", "-")
+            yield part, problems.WARNING, usage.summary, usage.cause, usage.scope.command
     if store is None:
         return
     yield from _of_database(ctx, store)

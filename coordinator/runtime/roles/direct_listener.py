@@ -10,12 +10,12 @@ from coordinator.api.direct import leader, server, standby
 from coordinator.apitypes import kv
 from coordinator.config import core_params, expansion, model, public_addresses
 from coordinator.mic import service
-from coordinator.mic.kv import streams
+from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.state import verification
 from coordinator.propagation import site_reader
 from coordinator.runtime.roles import etcd_listener
 from coordinator.store import port as store_port
-from coordinator.support import endpoints
+from coordinator.support import endpoints, measurements
 from coordinator.trust import authority, certificates, tls
 
 _Endpoints = tuple[kv.Endpoint, ...]
@@ -36,12 +36,8 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
         return own_endpoints() + assign_standbys(ctx.state.expanded, context.server, next(turns))
 
     handler = server.Server(leader.Leader(served), _tls(context, own_endpoints, lambda: ctx.deps.authority))
-    state = ctx.component(streams.DirectService)
-    state.list_endpoints, state.connections, state.connection_limit = (
-        list_endpoints,
-        handler.sessions,
-        handler.limit,
-    )
+    ctx.component(streams.DirectService).list_endpoints = list_endpoints
+    ctx.component(limit_usage.Ports).meters[limit_usage.DIRECT_PORT] = handler.measure
     return handler
 
 
@@ -84,6 +80,9 @@ class StandbyListener:
         self._backend = standby.Standby(store, context.clock)
         self.server = server.Server(self._backend, _tls(context, own_endpoints, keys))
         self._verification = verification.Verification(store, context.clock)
+        self._context = context
+        self.warning = ""
+        """Says which limit is nearly reached, or is empty."""
 
     async def update(self, *, is_standby: bool) -> None:
         """Serve reads, or send all clients back to the active coordinator. An etcd that was unavailable may have been
@@ -94,6 +93,17 @@ class StandbyListener:
         self._backend.is_serving = is_standby and await self._verification.check()
         if not self._backend.is_serving:
             self.server.disconnect_all()
+        near = (f"{usage.summary}: {usage.cause}" for usage in self._measure() if usage.is_near_limit)
+        if (warning := next(near, "")) != self.warning:
+            self.warning = warning
+            self._context.changed()
+
+    def metrics(self) -> tuple[measurements.Family, ...]:
+        return *limit_usage.metrics(self._measure()), streams.requests_metric(self._backend.requests)
+
+    def _measure(self) -> tuple[limit_usage.Usage, ...]:
+        now = self._context.clock.monotonic()
+        return *limit_usage.measure_clients(self._backend, now), *self.server.measure()
 
 
 def _endpoints_of(entry: model.Server | None, address: str, port: int, *, active: bool) -> _Endpoints:

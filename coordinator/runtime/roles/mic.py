@@ -219,6 +219,11 @@ class MicRole:
                 await self._store.close()
 
     def report(self) -> role.Report:
+        if self._reads is not None and self._reads.warning and self._waits.code == "standby":
+            return role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, self._reads.warning)
+        return self._report_leadership()
+
+    def _report_leadership(self) -> role.Report:
         running = self._running
         if running is None:
             return self._waits
@@ -592,8 +597,9 @@ class MicRole:
         keeps running.
         """
         served = control_socket.Handlers(
-            store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._handle_key_rotation,
+            store.member, lambda: self._report_leadership().code or "active", store.status, store.snapshot, self._handle_key_rotation,
             self._reset_password, self._rollback, self._get_rollout_state, functools.partial(self._raise_level, store), self._prepare_store_move,
+            lambda: () if self._reads is None else self._reads.metrics(),
         )  # fmt: skip
         path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)
         try:

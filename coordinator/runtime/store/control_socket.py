@@ -28,7 +28,7 @@ from coordinator.host import logs, unix_socket
 from coordinator.mic.servers import rotate_keys
 from coordinator.runtime import local_rollback
 from coordinator.store import port
-from coordinator.support import redaction
+from coordinator.support import measurements, redaction
 
 NAME = "store"
 LINE_BYTES = 4096  # a file path and a few short fields
@@ -51,6 +51,7 @@ class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         "rollout",
         "raise-level",
         "move",
+        "metrics",
     ]
     file: str = ""
     """The absolute path to which the snapshot is written."""
@@ -84,6 +85,7 @@ class ControlResponse(msgspec.Struct, frozen=True):
     """A sentence for the user that describes the result of the request."""
     undone: local_rollback.RollbackResult | None = None
     rollout: base.RolloutView | None = None
+    metrics: tuple[measurements.Family, ...] = ()
 
 
 class Handlers(msgspec.Struct, frozen=True):
@@ -103,6 +105,8 @@ class Handlers(msgspec.Struct, frozen=True):
     """Raises the store's feature level and returns it."""
     moves: Callable[[dict[names.ServerName, str]], Awaitable[tuple[str, ...]]]
     """Prepares a move of the store, and returns what the move is still waiting for."""
+    metrics: Callable[[], tuple[measurements.Family, ...]] = tuple
+    """Returns the metrics of a standby that serves reads."""
 
 
 async def serve(path: str, served: Handlers) -> None:
@@ -155,6 +159,8 @@ async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:
     match ask.verb:
         case "status":
             return ControlResponse(member=member, mic=served.mic(), status=await served.status())
+        case "metrics":
+            return ControlResponse(member=member, metrics=served.metrics())
         case "snapshot":
             return ControlResponse(member=member, revision=await served.snapshot(pathlib.Path(ask.file)))
         case "raise-level":
