@@ -232,6 +232,14 @@ class External(Protocol):
         ...
 
 
+class Reader(Protocol):
+    """The part of `Store` that reads current keys and whole prefixes."""
+
+    async def get(self, key: bytes) -> KeyValue | None: ...
+
+    async def scan(self, prefix: bytes) -> Scan: ...
+
+
 class StoreStatus(msgspec.Struct, frozen=True):
     """The store's current status, which is available even without a quorum."""
 

@@ -16,7 +16,7 @@ from coordinator.config import model, topology
 from coordinator.host import compatibility
 from coordinator.mic.config import compiling, kept_source, running_system
 from coordinator.mic.request import context
-from coordinator.mic.state import holds, keys
+from coordinator.mic.state import holds, keys, prefetch
 from coordinator.propagation import signed_revision
 from coordinator.store import commands, port
 
@@ -40,7 +40,8 @@ async def choose_mode(ctx: context.RequestContext) -> None:
         return
     target, published = ctx.state.content.target.content, ctx.state.content.target.published_mode
     published_recent = ctx.state.content.target.recent_mode
-    stored = await ctx.store.get(keys.COMPATIBILITY)
+    reader = await prefetch.read(ctx.store, (keys.COMPATIBILITY, keys.RECENT_MODE))
+    stored = await reader.get(keys.COMPATIBILITY)
     if stored is not None:
         mode = compatibility.parse_mode(stored.value.decode(errors="replace"))
     elif (
@@ -60,7 +61,7 @@ async def choose_mode(ctx: context.RequestContext) -> None:
     if is_unmarked and not mode and ctx.state.content.target.is_from_0_3 and await _has_file_templates(ctx):
         mode = compatibility.MODE_0_3
     ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = mode == compatibility.MODE_0_3
-    stored_recent = await ctx.store.get(keys.RECENT_MODE)
+    stored_recent = await reader.get(keys.RECENT_MODE)
     if stored_recent is None:
         recent = await _initial_recent_mode(ctx, published_recent)
     else:

@@ -10,7 +10,7 @@ Rollouts = Mapping[str, rollout_store.Latest]
 _LATEST = "latest"
 
 
-async def load(store: port.Store, target: objects.Target) -> Rollouts:
+async def load(store: port.Reader, target: objects.Target) -> Rollouts:
     """Load the most recent rollout and the owed releases of each application. A recovery ends all of them."""
     latest: dict[str, rollout_record.Record] = {}
     owed: dict[str, list[rollout_record.Record]] = {}

@@ -44,6 +44,6 @@ def join(items: Iterable[port.KeyValue]) -> bytes | None:
     return data
 
 
-async def read(store: port.Store, prefix: bytes) -> bytes | None:
+async def read(store: port.Reader, prefix: bytes) -> bytes | None:
     """Return the data that is stored under the prefix, or None if there is none."""
     return join((await store.scan(prefix)).items)

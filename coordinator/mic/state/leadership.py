@@ -25,7 +25,7 @@ import msgspec
 
 from coordinator import effects, errors, limits, names
 from coordinator.host import logs
-from coordinator.mic.state import keys, records
+from coordinator.mic.state import keys, prefetch, records
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands, port
 from coordinator.trust import signing
@@ -55,7 +55,7 @@ class LeadershipHeldError(errors.ConflictError):
     """Another coordinator is the leader."""
 
 
-async def other_leader_id(store: port.Store, server: names.ServerId) -> names.ServerId | None:
+async def other_leader_id(store: port.Reader, server: names.ServerId) -> names.ServerId | None:
     """Return the id of the leader's server, or None if no other server holds the leadership lease. Raises
     `NoQuorumError` if the store has no quorum.
 
@@ -132,10 +132,11 @@ class Leadership:
         term, or any error of the store.
         """
         for _ in range(TRIES):
-            other = await other_leader_id(store, means.server)
+            reader = await prefetch.read(store, (keys.LEASE, keys.TERM))
+            other = await other_leader_id(reader, means.server)
             if other is not None:
                 raise LeadershipHeldError(f"another coordinator is the leader (server {other})")
-            item, leased = await store.get(keys.TERM), await store.get(keys.LEASE)
+            item, leased = await reader.get(keys.TERM), await reader.get(keys.LEASE)
             term = 1 if item is None else records.TERM.decode(item.value).term + 1
             entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
             value, begun = records.encode(entry), means.clock.monotonic()
@@ -153,8 +154,8 @@ class Leadership:
 
     async def _record_lease(self, lease: int, begun: float, factor: int = 1) -> None:
         self._lease, self._factor, self._until = lease, factor, begun + factor * ACTS_S
-        status = await self._store.status()
-        self.is_alone = len(status.members) == 1 and not status.shared
+        status = None if isinstance(self._store, port.External) else await self._store.status()
+        self.is_alone = status is not None and len(status.members) == 1 and not status.shared
 
     @functools.cached_property
     def guard(self) -> commands.Compare:

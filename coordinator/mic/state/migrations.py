@@ -47,7 +47,7 @@ class Documents(msgspec.Struct, frozen=True):
         return rollout_record.with_migration(record, goal=goal, before=before)
 
 
-async def load(store: port.Store, migration: rollout_record.Migration) -> Documents:
+async def load(store: port.Reader, migration: rollout_record.Migration) -> Documents:
     """Read the documents of a migration in progress. Raises `DamagedError` if one of them is missing from the
     store.
     """
@@ -59,12 +59,12 @@ async def load(store: port.Store, migration: rollout_record.Migration) -> Docume
     )
 
 
-async def _texts(store: port.Store, wanted: names.Digest) -> tuple[records.Text, ...]:
+async def _texts(store: port.Reader, wanted: names.Digest) -> tuple[records.Text, ...]:
     data = await chunks.read(store, keys.migration_document(_TEXT, wanted))
     return () if data is None else records.TEXTS.decode(data)
 
 
-async def _document(store: port.Store, wanted: names.Digest) -> model.Document:
+async def _document(store: port.Reader, wanted: names.Digest) -> model.Document:
     body = await chunks.read(store, keys.migration_document(_BODY, wanted))
     if body is None:
         raise errors.DamagedError(f"document {wanted[:12]} of the migration is missing from the store")

@@ -72,7 +72,7 @@ STORED = msgspec.msgpack.Decoder(Stored)
 OWED = msgspec.msgpack.Decoder(rollout_record.Record)
 
 
-async def load(store: port.Store, target: objects.Target) -> Latest:
+async def load(store: port.Reader, target: objects.Target) -> Latest:
     """Load the most recent rollout from the store.
 
     A coordinator of an older release may have changed the rollout without updating the rollout record. The returned
@@ -94,14 +94,16 @@ async def load(store: port.Store, target: objects.Target) -> Latest:
     return Latest(record, documents, summaries, owed).with_record(_reconcile_record(record, target))
 
 
-async def _load_owed_releases(store: port.Store, target: objects.Target) -> tuple[rollout_record.Record, ...]:
+async def _load_owed_releases(
+    store: port.Reader, target: objects.Target
+) -> tuple[rollout_record.Record, ...]:
     """Load the owed releases. A recovery ends them as it ends a rollout, because its backup may be outdated."""
     stored = (OWED.decode(item.value) for item in (await store.scan(keys.OWED_RELEASES)).items)
     current = (record for record in stored if record.version.generation == target.generation)
     return tuple(sorted(current, key=lambda record: record.own_revision))
 
 
-async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[_Value]) -> _Value | None:
+async def _read(store: port.Reader, key: bytes, decoder: msgspec.msgpack.Decoder[_Value]) -> _Value | None:
     item = await store.get(key)
     return None if item is None else decoder.decode(item.value)
 

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.config import expansion, model
 from coordinator.mic.state import application_rollouts as application_store
-from coordinator.mic.state import chunks, keys, rollout_record, rollout_store
+from coordinator.mic.state import chunks, keys, prefetch, rollout_record, rollout_store
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
@@ -21,6 +21,14 @@ from coordinator.trust import signing
 
 JOINT = ""
 """The name of the track for the releases that belong to no single application; see `request.tracks`."""
+_KEYS = (
+    keys.TRUST, keys.AUDIT_NEXT, keys.PREPARATIONS, keys.HOLDS, keys.ROLLOUT, keys.STAGED, keys.UNCONFIRMED,
+    keys.MIGRATION,
+)  # fmt: skip
+_PREFIXES = (
+    keys.ADMISSIONS, keys.RECORDS, keys.ROLLOUTS, keys.DRAFTS, keys.SEEN, keys.OWED_RELEASES,
+    keys.APPLICATION_ROLLOUTS,
+)  # fmt: skip
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -103,10 +111,13 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
 
     Raises `SignatureError` if a signature is invalid, and `DamagedError` if data is missing or corrupt.
     """
-    target, trust = await store.get(keys.TARGET), await store.get(keys.TRUST)
-    if target is None:
+    if (target := await store.get(keys.TARGET)) is None:
         return None
-    if trust is None:
+    return await _load(await prefetch.read(store, _KEYS, _PREFIXES), target, cluster)
+
+
+async def _load(store: port.Reader, target: port.KeyValue, cluster: names.ClusterId) -> State:
+    if (trust := await store.get(keys.TRUST)) is None:
         raise errors.DamagedError(
             "the store is damaged: the public keys that verify the active revision are missing"
         )
@@ -148,7 +159,7 @@ async def expand_document(data: bytes) -> expansion.Expanded:
 
 
 async def _load_prepared_revision(
-    store: port.Store, content: mirror.Content, keyring: signing.Keyring
+    store: port.Reader, content: mirror.Content, keyring: signing.Keyring
 ) -> Prepared | None:
     pointer = None if content.target is None else content.target.content.prepared
     if pointer is None or pointer.revision < content.version.revision:  # an earlier revision is an urgent fix
@@ -174,7 +185,7 @@ def from_content(content: mirror.Content, data: bytes | None) -> State:
     return State(content, 0, data or b"", active, records, {}, {}, {}, 0)
 
 
-async def body(store: port.Store, digest: names.Digest) -> bytes | None:
+async def body(store: port.Reader, digest: names.Digest) -> bytes | None:
     """Read the document with this digest from the store, or return None if it is not stored. Raises `DamagedError`
     if the stored bytes do not match the digest.
     """
@@ -184,7 +195,7 @@ async def body(store: port.Store, digest: names.Digest) -> bytes | None:
     return data
 
 
-async def _records(store: port.Store, keyring: signing.Keyring) -> dict[int, objects.Record]:
+async def _records(store: port.Reader, keyring: signing.Keyring) -> dict[int, objects.Record]:
     items = (await store.scan(keys.RECORDS)).items
     signed = [mirror.verify(item.value, keyring) for item in items]
     return {
@@ -194,27 +205,27 @@ async def _records(store: port.Store, keyring: signing.Keyring) -> dict[int, obj
     }
 
 
-async def _rollouts(store: port.Store) -> dict[names.RolloutId, state_records.Rollout]:
+async def _rollouts(store: port.Reader) -> dict[names.RolloutId, state_records.Rollout]:
     result = [state_records.ROLLOUT.decode(item.value) for item in (await store.scan(keys.ROLLOUTS)).items]
     return {rollout.id: rollout for rollout in result}
 
 
-async def _drafts(store: port.Store) -> dict[str, state_records.Draft]:
+async def _drafts(store: port.Reader) -> dict[str, state_records.Draft]:
     result = [state_records.DRAFT.decode(item.value) for item in (await store.scan(keys.DRAFTS)).items]
     return {draft.id: draft for draft in result}
 
 
-async def _preparations(store: port.Store) -> tuple[state_records.Preparation, ...]:
+async def _preparations(store: port.Reader) -> tuple[state_records.Preparation, ...]:
     item = await store.get(keys.PREPARATIONS)
     return () if item is None else state_records.PREPARATIONS.decode(item.value)
 
 
-async def _holds(store: port.Store) -> tuple[state_records.Hold, ...]:
+async def _holds(store: port.Reader) -> tuple[state_records.Hold, ...]:
     item = await store.get(keys.HOLDS)
     return () if item is None else state_records.HOLDS.decode(item.value)
 
 
-async def _load_last_seen(store: port.Store) -> dict[str, state_records.LastKnownSiteState]:
+async def _load_last_seen(store: port.Reader) -> dict[str, state_records.LastKnownSiteState]:
     items = (await store.scan(keys.SEEN)).items
     return {
         item.key.removeprefix(keys.SEEN).decode(): state_records.SITE_SEEN.decode(item.value)

@@ -31,10 +31,8 @@ async def read(
     }  # fmt: skip
     guard = {"key": keys.guard_key(ours.prefix), "serializable": True}
     try:
-        counted = await through.call_member(
-            member, messages.RANGE, guard if known_keys else data, messages.Range
-        )
-        guard_range, status, group = await asyncio.gather(
+        counted, guard_range, status, group = await asyncio.gather(
+            through.call_member(member, messages.RANGE, guard if known_keys else data, messages.Range),
             through.call_member(member, messages.RANGE, guard, messages.Range),
             _request_if_allowed(through, member, messages.STATUS, {}, messages.Status),
             _request_if_allowed(through, member, messages.MEMBERS, {}, messages.Members),

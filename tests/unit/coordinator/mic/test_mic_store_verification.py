@@ -104,3 +104,27 @@ def test_a_standby_does_not_trust_a_verification_that_may_come_from_a_copy(cause
         assert (await world.store.status()).revision == revision, "an idle system must not write"
 
     anyio.run(run)
+
+
+def test_a_coordinator_overlaps_its_reads_while_it_becomes_active(monkeypatch):
+    world, round_trips = World(), [0]
+
+    def delayed(call):
+        async def run(*arguments, **options):
+            earlier = round_trips[0]
+            for _ in range(10):
+                await anyio.lowlevel.checkpoint()
+            round_trips[0] = max(round_trips[0], earlier + 1)
+            return await call(*arguments, **options)
+
+        return run
+
+    async def run():
+        first, _tree = await world.open()
+        for name in ("get", "scan", "commit", "grant", "keep_alive", "open_session", "status"):
+            monkeypatch.setattr(world.store, name, delayed(getattr(world.store, name)))
+        second, _tree = await world.open()
+        assert second.ctx.state == first.ctx.state
+
+    anyio.run(run)
+    assert round_trips[0] <= 16
