@@ -14,7 +14,7 @@ from typing import Protocol, Self, runtime_checkable
 
 import msgspec
 
-from coordinator import names
+from coordinator import errors, names
 from coordinator.store import commands
 
 
@@ -232,6 +232,14 @@ class External(Protocol):
         ...
 
 
+def unreadable_revision_error(revision: int, *, is_future: bool) -> errors.ConflictError:
+    """Return the error for a scan at a revision that the store does not have."""
+    return errors.ConflictError(
+        f"revision {revision} is {'in the future' if is_future else 'compacted'}",
+        hint="read without a revision to get the current keys and their revision",
+    )
+
+
 class Reader(Protocol):
     """The part of `Store` that reads current keys and whole prefixes."""
 
@@ -311,7 +319,7 @@ class Store(Protocol):
         """Watch the changes to keys with this prefix, starting at `from_revision`.
 
         If `from_revision` is 0, the first batch is a `reset` with the current keys, and the changes follow. With
-        `exact`, the caller needs only the key that equals the prefix, and the store may omit all other keys.
+        `exact`, only the key that equals the prefix is watched.
         """
         ...
 

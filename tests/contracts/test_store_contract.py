@@ -94,8 +94,8 @@ async def test_scan_supports_limits_and_older_revisions(store: port.Store) -> No
     older = await store.scan(b"/k/", revision=base + 2)
     assert ([item.key for item in older.items], older.revision) == ([b"/k/0", b"/k/1"], base + 2)
     await store.compact(base + 3)
-    for revision in (base + 2, base + 9):
-        with pytest.raises(errors.ConflictError):
+    for revision, state in ((base + 2, "compacted"), (base + 9, "in the future")):
+        with pytest.raises(errors.ConflictError, match=f"^revision {revision} is {state}"):
             await store.scan(b"/k/", revision=revision)
 
 
@@ -108,6 +108,19 @@ async def test_scan_continues_after_the_last_key_of_the_previous_page(store: por
         found += [item.key for item in page.items]
         more = page.more
     assert found == [b"/p/%d" % at for at in range(5)]
+
+
+async def test_an_exact_watch_omits_the_longer_keys(store: port.Store) -> None:
+    await store.commit(txn(commands.put(b"/w/a", b"1"), commands.put(b"/w/ab", b"1")))
+    watch = store.watch(b"/w/a", exact=True)
+    first = await watch.next()
+    assert [item.key for item in first.reset.items] == [b"/w/a"]
+    await store.commit(txn(commands.put(b"/w/ab", b"2")))
+    await store.commit(txn(commands.put(b"/w/a", b"2"), commands.delete(b"/w/ab")))
+    for one in (watch, store.watch(b"/w/a", first.revision + 1, exact=True)):
+        batch = await asyncio.wait_for(one.next(), WAIT_S)
+        assert [event.item.key for event in batch.events] == [b"/w/a"]
+        one.close()
 
 
 async def test_watch_delivers_the_current_content_and_then_the_changes(store: port.Store) -> None:

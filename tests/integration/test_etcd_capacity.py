@@ -219,6 +219,19 @@ async def test_watches_share_one_stream_and_advance_with_every_write(cluster, st
 
 
 @PATIENT
+async def test_an_exact_watch_on_the_shared_stream_omits_the_longer_keys(store):
+    exact, wide = store.watch(b"/w/a", exact=True), store.watch(b"/w/a")
+    for watch in (exact, wide):
+        await watch.next()
+    for key in (b"/w/ab", b"/w/a"):
+        await store.commit(put(key))
+    assert await next_keys(wide, 2) == [b"/w/ab", b"/w/a"]
+    wide.close()
+    await store.commit(put(b"/w/a"))
+    assert await next_keys(exact, 2) == [b"/w/a", b"/w/a"]
+
+
+@PATIENT
 async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monkeypatch):
     monkeypatch.setattr(limits, "STORE_HISTORY_BYTES", 4000)
     behind, current = store.watch(b"/w/"), store.watch(b"/w/")

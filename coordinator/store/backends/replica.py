@@ -64,10 +64,7 @@ class Replica:
             return watch.scan(self.state, wanted)
         keys = self.hub.history.keys_at(revision)
         if keys is None:
-            raise errors.ConflictError(
-                f"revision {revision} is compacted or in the future (available: "
-                f"{self.hub.history.oldest_readable} to {self.state.revision})"
-            )
+            raise port.unreadable_revision_error(revision, is_future=revision > self.state.revision)
         return watch.scan_keys(keys, revision, wanted)
 
     def open_watch(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "LiveWatch":

@@ -32,14 +32,15 @@ class SharedWatches:
     """The stream, the history, and the watches that follow them."""
 
     def __init__(
-        self, stream: watcher.EtcdWatch, open_own: Callable[[bytes, int], port.Watch], clock: effects.Clock
+        self, stream: watcher.EtcdWatch, open_own: Callable[..., port.Watch], clock: effects.Clock
     ) -> None:
-        """`stream` watches the whole store. `open_own` opens a stream for a prefix, starting at a revision."""
+        """`stream` watches the whole store. `open_own` opens a stream, with the arguments of `open`."""
         self.open_own = open_own
         self._clock = clock
         self._changes: list[_Change] = []
         self._size_bytes = 0
-        self._watches: dict[bytes, set[SharedWatch]] = {}
+        self._watches: dict[tuple[bytes, bool], set[SharedWatch]] = {}
+        """The watches of each prefix, and of each exact key."""
         self._lengths: collections.Counter[int] = collections.Counter()
         self.oldest = self.revision = 0
         """Both are 0 until the stream has started."""
@@ -54,24 +55,28 @@ class SharedWatches:
         await asyncio.wait((self._task,))
         self._end()
 
-    def open(self, prefix: bytes, from_revision: int) -> "SharedWatch":
-        watch = SharedWatch(self, prefix, from_revision)
-        self._watches.setdefault(prefix, set()).add(watch)
-        self._lengths[len(prefix)] += 1
+    def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "SharedWatch":
+        watch = SharedWatch(self, prefix, from_revision, exact=exact)
+        self._watches.setdefault((prefix, exact), set()).add(watch)
+        if not exact:
+            self._lengths[len(prefix)] += 1
         return watch
 
     def remove(self, watch: "SharedWatch") -> None:
-        self._watches[watch.prefix].remove(watch)
-        if not self._watches[watch.prefix]:
-            del self._watches[watch.prefix]
-        self._lengths -= collections.Counter((len(watch.prefix),))
+        target = watch.prefix, watch.exact
+        self._watches[target].remove(watch)
+        if not self._watches[target]:
+            del self._watches[target]
+        if not watch.exact:
+            self._lengths -= collections.Counter((len(watch.prefix),))
 
-    def read(self, prefix: bytes, from_revision: int) -> port.Batch:
+    def read(self, prefix: bytes, from_revision: int, *, exact: bool) -> port.Batch:
         """Return the changes to a prefix from a revision that is in the history, or the first part of many."""
+        matches = bytes.__eq__ if exact else bytes.startswith
         events: list[port.Event] = []
         first = bisect.bisect_left(self._changes, from_revision, key=operator.attrgetter("revision"))
         for change in self._changes[first:]:
-            events += [event for event in change.events if event.item.key.startswith(prefix)]
+            events += [event for event in change.events if matches(event.item.key, prefix)]
             if len(events) >= limits.STORE_WATCH_EVENTS:
                 return port.Batch(change.revision, tuple(events))
         return port.Batch(self.revision, tuple(events))
@@ -106,9 +111,10 @@ class SharedWatches:
         for revision, events in itertools.groupby(batch.events, operator.attrgetter("item.mod_revision")):
             self._changes.append(change := _Change(revision, tuple(events), now))
             self._size_bytes += history.size(change.events)
-            prefixes = {event.item.key[:length] for event in change.events for length in self._lengths}
-            for prefix in prefixes:
-                for watch in self._watches.get(prefix, ()):
+            changed = [event.item.key for event in change.events]
+            prefixes = {(key[:length], False) for key in changed for length in self._lengths}
+            for target in (*prefixes, *((key, True) for key in changed)):
+                for watch in self._watches.get(target, ()):
                     watch.wake(revision)
         self.revision = batch.revision
         self._trim(now)
@@ -128,10 +134,10 @@ class SharedWatches:
 class SharedWatch:
     """A watch on a key prefix. It implements `port.Watch`, and only one task may use it."""
 
-    __slots__ = ("_closed", "_delivered", "_needs_reset", "_own", "_pending", "_shared", "_woken", "prefix")
+    __slots__ = ("_closed", "_delivered", "_needs_reset", "_own", "_pending", "_shared", "_woken", "exact", "prefix")  # fmt: skip
 
-    def __init__(self, shared: SharedWatches, prefix: bytes, from_revision: int) -> None:
-        self._shared, self.prefix = shared, prefix
+    def __init__(self, shared: SharedWatches, prefix: bytes, from_revision: int, *, exact: bool) -> None:
+        self._shared, self.prefix, self.exact = shared, prefix, exact
         self._needs_reset = not from_revision
         self._delivered = max(from_revision - 1, 0)
         self._pending = self._delivered + 1
@@ -163,7 +169,7 @@ class SharedWatch:
             elif self._needs_reset or self._pending < shared.oldest:
                 return await self._read_own_stream()
             else:
-                batch = shared.read(self.prefix, self._pending)
+                batch = shared.read(self.prefix, self._pending, exact=self.exact)
                 self._advance(batch.revision)
                 if self._delivered >= shared.revision:
                     self._pending = 0
@@ -173,7 +179,8 @@ class SharedWatch:
         raise errors.NoQuorumError(error.message, hint=error.hint)
 
     async def _read_own_stream(self) -> port.Batch:
-        self._own = self._own or self._shared.open_own(self.prefix, 0 if self._needs_reset else self._pending)
+        first = 0 if self._needs_reset else self._pending
+        self._own = self._own or self._shared.open_own(self.prefix, first, exact=self.exact)
         batch = await self._own.next()
         self._needs_reset = False
         self._advance(batch.revision)

@@ -148,7 +148,12 @@ class EtcdStore:
         between: port.KeyRange | None = None,
     ) -> port.Scan:
         reader = (await self.ensure_connected()).reader
-        return await reader.scan(reader.prefix_query(prefix, after, limit, revision, between))
+        try:
+            return await reader.scan(reader.prefix_query(prefix, after, limit, revision, between))
+        except refusals.FutureRevisionError:
+            raise port.unreadable_revision_error(revision, is_future=True) from None
+        except errors.ConflictError:
+            raise port.unreadable_revision_error(revision, is_future=False) from None
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:
@@ -233,18 +238,18 @@ class EtcdStore:
             await opened.reader.get(b"")
         return opened
 
-    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:  # noqa: ARG002 only a hint
+    def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:
         if self._shared is not None and self._shared.error is not None and not self._closed:
             self.start_serving()
         if self._shared is None:
-            return self._open_stream(prefix, from_revision)
-        return self._shared.open(prefix, from_revision)
+            return self._open_stream(prefix, from_revision, exact=exact)
+        return self._shared.open(prefix, from_revision, exact=exact)
 
     def advance_watches(self) -> None:
         self._marks.due = True  # the next check for lost writes increments the counter, which the stream sees
 
-    def _open_stream(self, prefix: bytes, from_revision: int) -> port.Watch:
-        new_watch = watcher.EtcdWatch(self, prefix, from_revision)
+    def _open_stream(self, prefix: bytes, from_revision: int, *, exact: bool) -> port.Watch:
+        new_watch = watcher.EtcdWatch(self, prefix, from_revision, exact=exact)
         self._watches.add(new_watch)
         if self._closed:
             new_watch.close()

@@ -55,11 +55,14 @@ class Owner(Protocol):
 class EtcdWatch:
     """A watch on a key prefix in etcd. It implements `port.Watch`, and only one task may use it."""
 
-    def __init__(self, owner: Owner, prefix: bytes, from_revision: int, *, is_shared: bool = False) -> None:
+    def __init__(
+        self, owner: Owner, prefix: bytes, from_revision: int, *, exact: bool = False, is_shared: bool = False
+    ) -> None:
         """A stream that `is_shared` advances with the store's bookkeeping keys too, and its resets contain at most one key."""
         self._owner = owner
         self._is_shared = is_shared
         self._prefix = prefix
+        self._end = prefix + b"\0" if exact else commands.prefix_end(prefix)
         self._whole = from_revision == 0
         """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
@@ -165,7 +168,8 @@ class EtcdWatch:
                 self._whole = True
 
     async def _full_scan_batch(self, opened: administration.StoreHandle) -> port.Batch:
-        scan = await opened.reader.scan(opened.reader.prefix_query(self._prefix, limit=int(self._is_shared)))
+        query = opened.reader.prefix_query(self._prefix, limit=int(self._is_shared))
+        scan = await opened.reader.scan(msgspec.structs.replace(query, end=opened.root.range_end(self._end)))
         self._whole, self._seen = False, scan.revision
         oldest, self._oldest = self._oldest, 0
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
@@ -212,9 +216,7 @@ class EtcdWatch:
         headers = await through.stream_headers(member)
         request = {
             "key": root.to_etcd_key(self._prefix),
-            "range_end": commands.prefix_end(root.all)
-            if self._is_shared
-            else root.range_end(commands.prefix_end(self._prefix)),
+            "range_end": commands.prefix_end(root.all) if self._is_shared else root.range_end(self._end),
             "start_revision": root.etcd_revision(self._seen + 1),
             "fragment": True,
             "progress_notify": True,
