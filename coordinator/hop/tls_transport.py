@@ -35,7 +35,7 @@ class BusyError(ConnectionError):
     """The server rejected the TLS handshake because it is overloaded."""
 
 
-async def start(
+async def start(  # noqa: PLR0913 the options are passed by name
     connected: socket.socket,
     context: ssl.SSLContext,
     protocol: asyncio.Protocol,
@@ -43,6 +43,7 @@ async def start(
     server_side: bool,
     response_s: float | None = None,
     may_reject: bool = True,
+    close_s: float | None = None,
 ) -> None:
     """Start TLS on a TCP connection, and return when the handshake is complete. The caller must limit the total
     time.
@@ -53,6 +54,8 @@ async def start(
     If `may_reject` is set, an overloaded server may reject a handshake that has been queued for more than half of
     `limits.DIAL_TIMEOUT_S`. By then, a Tiercast client would probably time out before the response arrived.
 
+    `close_s` limits how long the transport's `close` waits for the peer.
+
     Raises a subclass of `OSError` on failure, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
@@ -61,7 +64,7 @@ async def start(
     transport = _Transport(
         tls_session.Session(context, server_side=server_side), protocol, connected, response_s
     )
-    transport.may_reject = may_reject
+    transport.may_reject, transport.close_s = may_reject, close_s
     try:
         await loop.connect_accepted_socket(lambda: transport, connected)
     except BaseException:
@@ -114,7 +117,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
 
     __slots__ = (
         "_above", "_below", "_closing", "_has_sent", "_is_connected", "_problem", "_queued", "_response_s", "_session", "_socket",
-        "_timer", "_turns", "handshake", "may_reject",
+        "_timer", "_turns", "close_s", "handshake", "may_reject",
     )  # fmt: skip
 
     def __init__(
@@ -133,6 +136,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         """The received bytes that wait for this handshake's turn, or None if the handshake is not in the queue."""
         self._has_sent = False
         self.may_reject = True
+        self.close_s: float | None = None
         self._above = above
         self._below: asyncio.Transport
         self._is_connected = self._closing = False
@@ -276,8 +280,8 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
                 self._fail(error)
 
     def close(self) -> None:
-        """Close the connection gracefully, by waiting until the peer has read all data and has closed its end. To
-        enforce a timeout, the caller must call `abort`.
+        """Close the connection gracefully, by waiting until the peer has read all data and has closed its end.
+        Without `close_s`, the caller must call `abort` to enforce a timeout.
 
         The wait is needed because closing a socket while data is still arriving resets the connection. The peer
         could then lose data that it has not read yet.
@@ -286,6 +290,8 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._closing = True
             self._below.write(self._session.end())
             self._below.resume_reading()
+            if self.close_s is not None:
+                self._timer = asyncio.get_running_loop().call_later(self.close_s, self.abort)
 
     def abort(self) -> None:
         self._closing = True
@@ -307,4 +313,6 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         return self._below.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: object = None) -> object:
+        if name == "sslcontext":
+            return self._session.tls.context
         return self._session.tls if name == "ssl_object" else self._below.get_extra_info(name, default)

@@ -20,9 +20,11 @@ import pytest
 import tiercast
 from coordinator import errors, limits
 from coordinator.api.direct import session as direct_session
+from coordinator.api.http import connections
 from coordinator.apitypes import frames, kv
 from coordinator.client.portable import runtimes
 from coordinator.mic.state import keys
+from coordinator.trust import tls
 from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, watches
 
@@ -513,3 +515,15 @@ def test_an_event_loop_that_is_dropped_unclosed_is_freed_and_passes_on_its_conne
     assert reference() is None
     asyncio.run(client.put("a", "2"))
     assert system.https_verbs == ["kv.endpoints"]
+
+
+def test_a_closed_https_connection_ends_even_if_the_client_does_not_confirm_the_end(system, monkeypatch):
+    monkeypatch.setattr(connections, "SHUTDOWN_S", 0.05)
+    plain = socket.create_connection(
+        (direct_world.HOST, int(system.url.rpartition(":")[2])), direct_world.WITHIN_S
+    )
+    context = tls.pinned_client_context(system.ca.read_bytes())
+    with plain.dup() as raw, context.wrap_socket(plain, server_hostname=direct_world.HOST) as secured:
+        secured.sendall(b"GET /livez HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        assert b"".join(iter(lambda: secured.recv(4096), b"")).endswith(b"ok\n")
+        assert raw.recv(1) == b""

@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from aiohttp import web
 
 from coordinator import limits
+from coordinator.hop import tls_transport
 from coordinator.host import logs
 from coordinator.support import tcp
 from coordinator.trust import connection_limit
@@ -316,13 +317,12 @@ class _Acceptor:
             if context is not None and (await tcp.peek(connected, 1)).isalpha():
                 await _reject_plain_http(connected)
                 return
-            await self._loop.connect_accepted_socket(
-                lambda: client,
-                connected,
-                ssl=context,
-                ssl_handshake_timeout=None if context is None else HEAD_S,
-                ssl_shutdown_timeout=None if context is None else SHUTDOWN_S,
-            )
+            if context is None:
+                await self._loop.connect_accepted_socket(lambda: client, connected)
+            else:  # the event loop's own TLS has buffers for each connection
+                await tls_transport.start(
+                    connected, context, client, server_side=True, may_reject=False, close_s=SHUTDOWN_S
+                )
             await client.lost.wait()
         except OSError:  # of the handshake
             return

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from coordinator.artifacts import worker
 from coordinator.client.portable import runtimes
-from coordinator.hop import link
+from coordinator.hop import link, tls_transport
 from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
@@ -34,6 +34,7 @@ from tests.simulation.linux.kernel import KERNEL
 def install():
     _install_processes()
     _install_keys()
+    _omit_tls_of_clients()
     event_loop.factory, event_loop.tune_garbage_collection = (lambda: loop.Loop), (lambda: None)
     runtimes.Blocking.wait = sockets.wait
     disk_thread.Worker = _DiskWorker
@@ -49,6 +50,20 @@ def install():
     memory_directory._file_system = lambda _directory: "tmpfs"
     _stamp_artifacts()
     versions.install()
+
+
+def _omit_tls_of_clients():
+    """Leave TLS out of the clients' connections, whose handshakes would take a quarter of a run's time."""
+    start = tls_transport.start
+
+    async def start_unless_omitted(connected, context, protocol, **options):
+        if not connected.end.peer.omits_tls:
+            return await start(connected, context, protocol, **options)
+        running = asyncio.get_running_loop()
+        await running.sock_recv(connected, len(sockets.TLS_MARK))
+        return await running.connect_accepted_socket(lambda: protocol, connected)
+
+    tls_transport.start = start_unless_omitted
 
 
 async def _compile_without_process(files, catalogues, basis, workspace):

@@ -90,13 +90,6 @@ class Loop(asyncio.SelectorEventLoop):
         task.add_done_callback(UNFINISHED.remove)
         return task
 
-    def _make_ssl_transport(self, plain, protocol, context, waiter=None, **options):
-        """Leave TLS out of the command line's requests, whose handshakes would take a quarter of a run's time."""
-        if not plain.end.peer.omits_tls:
-            return super()._make_ssl_transport(plain, protocol, context, waiter, **options)
-        plain.recv(len(sockets.TLS_MARK))
-        return self._make_socket_transport(plain, protocol, waiter)
-
     def run_in_executor(self, _executor, function, *arguments):
         done = self.create_future()
 
