@@ -138,8 +138,9 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
     case += f", {load.at_once} at a time" if load.at_once > 1 else ""
     case += ", each synced" if load.is_synced else ""
     showing.progress(case)
-    watch = cpu_load.Watch()
-    drained = await (FLOWS[system] if load.is_live else drain)(load)
+    with cpu_load.watch_with_orphans() as read_foreign:
+        drained = await (FLOWS[system] if load.is_live else drain)(load)
+        foreign = round(read_foreign(), 3)
     figures = {"agent_peak_bytes": float(drained.agent_peak_bytes)} if drained.agent_peak_bytes else {}
     if load.is_slow:
         used = drained.entries * workload.ENTRY_BYTES / drained.took_s / LINE.bytes_per_s
@@ -154,7 +155,6 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
     for batch, rate in drained.takes_per_s.items():
         figures[f"take_batch_{batch}_per_s"] = rate
         figures[f"take_batch_{batch}_of_arrival_percent"] = 100 * rate * drained.took_s / drained.entries
-    foreign = round(watch.foreign_excluding_children(), 3)
     return [
         measures.Measure(bench="outbox", case=case, figure=figure, value=round(value, 3), foreign=foreign)
         for figure, value in figures.items()

@@ -1,11 +1,15 @@
 """Measures the CPU load of other programs during a benchmark."""
 
+import contextlib
 import os
 import pathlib
 import resource
 import time
+from collections.abc import Callable, Iterator
 
+from bench.chain import counters
 from bench.propagation import programs, running_system
+from coordinator.host import process_tree
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _CORES = os.cpu_count() or 1
@@ -57,6 +61,19 @@ class Watch:
 
     def _used(self, pid: int, cpu_s: float) -> float:
         return cpu_s - self._stood.get(pid, 0.0)
+
+
+@contextlib.contextmanager
+def watch_with_orphans() -> Iterator[Callable[[], float]]:
+    """Yield a function that returns the share of unrelated programs, for a benchmark whose processes outlive their
+    parents. This process adopts such orphans, so that their CPU time counts as the benchmark's own.
+    """
+    process_tree.set_subreaper()
+    try:
+        watch, before_s = Watch(), counters.tree_cpu_s(os.getpid())
+        yield lambda: watch.foreign_excluding_children(counters.tree_cpu_s(os.getpid()) - before_s)
+    finally:
+        process_tree.set_subreaper(enabled=False)
 
 
 def _all(testbed: running_system.Stand) -> list[programs.Program]:

@@ -1,7 +1,10 @@
 """Results of a bench as they are saved, shown and compared; nothing is started."""
 
+import os
 import pathlib
 import re
+import subprocess
+import sys
 import time
 import xml.dom.minidom
 from typing import Any
@@ -125,6 +128,17 @@ def test_documents_are_measured_by_what_is_done_to_them(monkeypatch) -> None:
     commands_load = [one.foreign for name, one in found.items() if name.startswith("command_")]
     assert max(commands_load) < results.LOADED, "its own commands are no load of others"
     assert isinstance(run("documents", "--servers", "many").exception, errors.UsageError)
+
+
+def test_the_cpu_time_of_an_orphaned_process_is_not_the_load_of_others(monkeypatch) -> None:
+    orphan = "import os, time\nif not os.fork():\n    while time.process_time() < 0.3: pass\n    print(os.getpid())"
+    own_times = []
+    monkeypatch.setattr(cpu_load.Watch, "_share", lambda _watch, own_s: own_times.append(own_s))
+    with cpu_load.watch_with_orphans() as read_foreign:
+        pid = int(subprocess.run([sys.executable, "-c", orphan], capture_output=True, check=True).stdout)
+        read_foreign()
+    os.waitpid(pid, 0)
+    assert own_times[0] >= 0.25
 
 
 def grown(*agents: int, **changes: Any) -> list[results.Result]:
