@@ -45,3 +45,10 @@ def upgrade(chain, timing=("--now", "--timeout", "3m")):
     with changes.requested(chain) as result:
         changes.plain(chain)
         result(chain.run("upgrade", _build(chain), *timing, "--stage-time", "2s", "--yes"))
+
+
+@step(lambda chain: [()] if chain.launchers and chain.offers("upgrade", "refresh") else [])
+def refresh_workers(chain):
+    with changes.requested(chain) as result:
+        changes.plain(chain)
+        result(chain.run("upgrade", "refresh", "--timeout", "1m", "--yes"))

@@ -4,6 +4,7 @@ Nothing that makes a decision may be replaced here.
 """
 
 import asyncio
+import contextlib
 import logging
 import os
 import pathlib
@@ -29,6 +30,7 @@ from nodeagent.supervision import (
 from nodeagent.supervision import launcher as real_launcher
 from tests.simulation.linux import launcher, loop, sockets, versions
 from tests.simulation.linux.kernel import KERNEL
+from tiercast import direct
 
 
 def install():
@@ -37,6 +39,8 @@ def install():
     _omit_tls_of_clients()
     event_loop.factory, event_loop.tune_garbage_collection = (lambda: loop.Loop), (lambda: None)
     runtimes.Blocking.wait = sockets.wait
+    # The connection that threads share polls real descriptors, so the threads that renew leases use HTTPS.
+    direct.Channel.using = lambda _channel, runtime: contextlib.nullcontext(runtime is not runtimes.BLOCKING)
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
     artifact_cache.ArtifactCache.__init__.__defaults__ = (_run_artifact_task,)

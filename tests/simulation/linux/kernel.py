@@ -188,7 +188,10 @@ class Kernel:
                 status = 1
             self.end(process, status or 0)
 
-        thread = greenlet.greenlet(live, self._scheduler)
+        self.start_thread(process, live, delay_s)
+
+    def start_thread(self, process, function, delay_s=0.0):
+        thread = greenlet.greenlet(function, self._scheduler)
         thread.gr_context = contextvars.Context()
         self._greenlets.append(thread)
         self.after(delay_s, thread.switch, process=process)

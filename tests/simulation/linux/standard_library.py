@@ -81,11 +81,16 @@ def _install_clocks():
         return event.is_set()
 
     threading.Event.wait = wait
-    threading.Thread.start = _refuse_thread
+    threading.Thread.start = _start_thread
 
 
-def _refuse_thread(thread):
-    raise AssertionError(f"the simulation has no threads: replace {thread.name} in linux/host.py")
+def _start_thread(thread):
+    """The Python client's threads for connecting and renewing hold no lock while they wait, so greenlets can run them."""
+    if not thread.name.startswith(
+        ("tiercast connect", "tiercast lease", "tiercast renewal", "tiercast revocation")
+    ):
+        raise AssertionError(f"the simulation has no threads: replace {thread.name} in linux/host.py")
+    KERNEL.start_thread(KERNEL.current, thread.run)
 
 
 def _install_files():

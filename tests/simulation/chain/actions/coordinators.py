@@ -42,7 +42,7 @@ def _add_coordinators(world):
     world.tiercast("context", "servers", *(f"https://{one}:8443" for one in addresses.values()), must=True)
 
 
-def _on_active(world, *words):
+def run_on_active(world, *words):
     """Run a command that works only on the active coordinator's machine. Return that server and the output."""
     for server in world.servers_of("hq"):
         result = server.tiercast(*words)
@@ -60,7 +60,7 @@ def _on_active(world, *words):
 )
 def lose_active_coordinator(world, way, seconds):
     """P7: if nothing else is wrong at the head office, another coordinator takes over."""
-    active, _ = _on_active(world, "server", "rotation")
+    active, _ = run_on_active(world, "server", "rotation")
     if active is None:
         return
     is_only_fault = not world.records.disturbed(KERNEL.now - TAKEOVER_S, site="hq")
@@ -81,7 +81,7 @@ def lose_active_coordinator(world, way, seconds):
 def rotate_keys(world, what):
     """P4: the old key stays while a server is without power. P7: otherwise, and in the end, the rotation finishes."""
     began_at = KERNEL.now
-    if _on_active(world, "server", f"rotate-{what}")[0] is None:
+    if run_on_active(world, "server", f"rotate-{what}")[0] is None:
         return
     backups.back_up(world)
     for server in world.servers.values() if what == "ca" else ():
@@ -91,14 +91,14 @@ def rotate_keys(world, what):
         await_rotation(world)
         return
     world.wait(10.0)
-    shown = _on_active(world, "server", "rotation")[1]
+    shown = run_on_active(world, "server", "rotation")[1]
     for fault in world.records.disturbed(KERNEL.now, only={"power"}):
         if NO_ROTATION in shown and fault.began_at <= began_at and world.servers[fault.server].is_enabled:
             raise BrokenPromiseError("P4", f"the old key was retired while {fault.server} was without power")
 
 
 def _unfinished_rotation(world):
-    shown = _on_active(world, "server", "rotation")[1]
+    shown = run_on_active(world, "server", "rotation")[1]
     return [] if NO_ROTATION in shown else [shown or "no coordinator is active"]
 
 
