@@ -166,7 +166,7 @@ class StockStore:
         return answer
 
     def watch(self, prefix: bytes, from_revision: int = 0, *, exact: bool = False) -> port.Watch:
-        return self._replica.open_watch(prefix, from_revision)
+        return self._replica.open_watch(prefix, from_revision, exact=exact)
 
     async def open_session(self) -> int:
         return await self._number(commands.SessionOpen())
