@@ -15,6 +15,7 @@ from coordinator.config import equivalence, model, reading, rollout_settings
 from coordinator.config import findings as faults
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
+from coordinator.config.reading import application_sections, section_index
 from coordinator.host import yes_option
 
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
@@ -46,9 +47,23 @@ def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
     body = msgspec.json.encode(ValidationOutput(result.valid, result.findings))
     structured = printing.format_structured(form, body)
     console.say(structured if structured is not None else _format_validation_report(result))
+    if not result.valid and (name := _only_section(result)):
+        console.message(f"note: to check a file that has only an application's section, pass `--app {name}`")
     if result.uses_defaults:
         console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
+
+
+def _only_section(result: reading.Reading) -> str:
+    """Return the name of an application if the files contain its section and nothing else."""
+    files = tuple(result.texts.items())
+    if not any(section_index.KEY in text for _, text in files):
+        return ""
+    try:
+        declared = application_sections.declared_applications(files)
+        return min(declared) if len(declared) == 1 and not application_sections.has_shared_part(files) else ""
+    except errors.UsageError:  # the report already has the syntax error
+        return ""
 
 
 def _validate_section(console: session.Session, files: tuple[str, ...], application: str, form: str) -> int:

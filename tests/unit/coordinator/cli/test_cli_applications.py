@@ -202,3 +202,9 @@ def test_the_event_stream_of_an_application_omits_other_applications(cli):
     done = cli.run("events", "-f", "--app", "signs", "-o", "json")
     assert [json.loads(line)["id"] for line in done.out.splitlines()] == ["3.1", "3.2"]
     assert "tiercast events -f --app signs --after 3.3" in done.stderr
+
+
+def test_validate_suggests_the_application_for_a_file_that_has_only_its_section(cli, tmp_path):
+    (file := tmp_path / "signs.yaml").write_text("applications: {signs: {variables: {banner: sale}}}")
+    done = cli.run("validate", str(file))
+    assert (done.exit, "--app signs" in done.stderr, cli.system.requests) == (3, True, [])
