@@ -147,7 +147,9 @@ def add_database(document, server, order):
 
 
 def connect(document, chain):
-    """Give each database its disk, and each shop the address of its site's database, if the chain has them."""
+    """Give each database its disk, each shop the address of its site's database, and each sign the port of its
+    server's shop, if the chain has them.
+    """
     placed = places(document)
     for site in document["sites"]:
         databases = roles_like(document, "db", site)
@@ -161,6 +163,20 @@ def connect(document, chain):
             if environment.get("DB") not in references:
                 environment.pop("DB", None)
                 environment.update({"DB": references[0]} if references else {})
+        for role in roles_like(document, "sign", site) if chain.calls else ():
+            environment = document["roles"][role].setdefault("params", {}).setdefault("environment", {})
+            shops = [one for one in roles_like(document, "shop", site) if placed[one] == placed[role]]
+            environment.pop("SHOP_PORT", None)
+            environment.update({"SHOP_PORT": f"{{port:{shops[0]}}}"} if shops else {})
+
+
+def shop_port(document):
+    return document["templates"]["shop"]["params"]["ready"]["tcp"]
+
+
+def set_shop_port(document, port):
+    params = document["templates"]["shop"]["params"]
+    params["ready"]["tcp"], params["environment"]["PORT"] = port, str(port)
 
 
 def place(document, role, server, definition):
@@ -215,6 +231,8 @@ def programs(document, secrets):
         if "DB" in role.get("params", {}).get("environment", {}):
             databases = roles_like(document, "db", site)
             rest += [(names.get(one), document["servers"][placed[one][1]]["interfaces"]) for one in databases]
+        if "SHOP_PORT" in role.get("params", {}).get("environment", {}):
+            rest += [shop_port(document), *map(names.get, roles_like(document, "shop", site))]
         found[name] = (settings, json.dumps(rest, sort_keys=True))
     return found
 

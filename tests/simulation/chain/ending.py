@@ -144,6 +144,8 @@ def _apply_for_the_last_time(world):
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
         if exact := re.search(r"use (--allow-removals) (\d+)", result.errors):  # the document has a rename
             everything = exact.groups()
+        if "this change would separate them" in result.errors:
+            changes.hurry(world, "resume --now")  # as the error suggests
         if (version := int(world.document["variables"]["version"])) not in world.releases:
             world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)

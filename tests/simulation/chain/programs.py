@@ -56,6 +56,10 @@ def begin(world, process, stop_s=0.2):
         started_wall=KERNEL.wall,
         previous=next(earlier, None),
     )
+    if process.name == "shop":
+        run.port = int(environment.get("PORT", document.SHOP_PORT))
+    elif "SHOP_PORT" in environment:
+        run.port = int(environment["SHOP_PORT"])
     if "DB" in environment:
         target, _ = NETWORK.find(process.machine, environment["DB"])
         run.database = "" if target is None else target.name
@@ -107,7 +111,7 @@ def _open_shop(world, process):
     if KERNEL.now < process.run.started_at + world.notes.get(START_DELAYS, {}).get(process.run.server, 0.0):
         KERNEL.after(1.0, _open_shop, world, process, process=process)
     else:
-        listen(process, document.SHOP_PORT)
+        listen(process, process.run.port)
 
 
 def _printer(world, process, _command):

@@ -79,7 +79,9 @@ class Search:
         self._run.world.found()
         self._run.begin(one)
         rng = random.Random(one.seed)
-        rarest = sorted(starts.possible(self._run.world), key=lambda one: self.progress.starts.get(one, 0))
+        possible = starts.possible(self._run.world)
+        rng.shuffle(possible)  # otherwise, every short search would begin with the same states
+        rarest = sorted(possible, key=lambda one: self.progress.starts.get(one, 0))
         for start in rarest[: STARTS[one.chain.coordinators]]:
             self.progress.starts[start] = self.progress.starts.get(start, 0) + 1
             self._branch(self._search_start, start, rng.random())

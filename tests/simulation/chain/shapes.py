@@ -49,6 +49,8 @@ class Chain(msgspec.Struct, frozen=True):
     """Whether the document is written with the site templates of examples/chain.yaml."""
     applications: int = 0
     """How many of `teams.APPLICATIONS` the first document declares."""
+    calls: int = 0
+    """Whether each sign calls the shop on its server, at the port that the document gives that shop."""
 
 
 def draw(number):
@@ -80,7 +82,9 @@ def draw(number):
         branches = [msgspec.structs.replace(one, private=1, zone="Europe/Berlin") for one in branches]
     branches[0] = msgspec.structs.replace(branches[0], printers=branches[0].shops * sometimes(0.5))
     if sometimes(0.5):
-        chain = msgspec.structs.replace(chain, applications=rng.choice((0, 1, 1, 1, 2, 2)))
+        chain = msgspec.structs.replace(
+            chain, applications=rng.choice((0, 1, 1, 1, 2, 2)), calls=sometimes(0.5)
+        )
         branches = [msgspec.structs.replace(one, signs=min(one.servers, 2)) for one in branches]
     return chain, tuple(branches)
 

@@ -22,6 +22,8 @@ def possible(world):
         "staged": len(world.branches) > 1,
         "signs waiting": world.chain.applications,
         "both waiting": world.chain.applications,
+        "port waiting": world.chain.applications and world.chain.calls,
+        "restored": world.chain.applications and world.chain.coordinators == 1,
     }
     return [name for name in ROUTES if needs.get(name, True)]
 
@@ -110,6 +112,20 @@ def _hold_both(generator):
         generator.take("settle")
 
 
+def _hold_port(generator):
+    generator.take("change_port", options=_window_option(generator), release=generator.rng.randrange(2))
+
+
+def _restore(generator):
+    """The backup is older than the last release, so the restore adopts a revision without source files."""
+    if generator.rng.random() < 0.5:
+        _hold_signs(generator)
+    else:
+        generator.take("release_signs", options="--now")
+    generator.take("settle")
+    generator.take("restore")
+
+
 def _pause_release(generator):
     """The operator pauses a rollout, or its failure stops it."""
     if generator.rng.random() < 0.5:
@@ -140,6 +156,8 @@ ROUTES = {
     "broken release waiting": _hold_broken_release,
     "signs waiting": _hold_signs,
     "both waiting": _hold_both,
+    "port waiting": _hold_port,
+    "restored": _restore,
     "paused": _pause_release,
     "fix owed": _owe_fix,
     "offline": _cut_line,

@@ -126,8 +126,8 @@ OPTIONS = {
     "--skip-frozen": (True,),
     "--now": (True,),
     "--replace": (True,),
-    **_all(STEP, "--stage-time --prepare --prepared --withdraw --allow-removals --server"),
-    **_all(DISPLAY, "--wait --timeout --message --yes --dry-run --context --output --help --help-all"),
+    **_all(STEP, "--wait --stage-time --prepare --prepared --withdraw --allow-removals --server"),
+    **_all(DISPLAY, "--timeout --message --yes --dry-run --context --output --help --help-all"),
     **_all(UNUSED, "--draft --if-revision --step --strand --to"),
 }
 """The options of `apply` and `rollback`. An option with values must also work for `secret put`."""

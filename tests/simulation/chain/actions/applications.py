@@ -1,6 +1,6 @@
 """A second team releases the signs, and each team steers or undoes only its own application."""
 
-from tests.simulation.chain import registry, teams
+from tests.simulation.chain import document, registry, teams
 from tests.simulation.chain.actions import changes, hotfixes
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
@@ -9,6 +9,7 @@ FILES = ("section", "section", "whole")
 """Whether a change of the signs is applied with `--app`, or as the whole document."""
 SETTINGS = {
     "window": {"window": "05:00-07:00"},
+    "night": {"window": "22:00-05:00"},
     "stages": {"rollout": {"stages": ["label:ring=pilot", "rest"], "stage_time": "3s", "auto_revert": True}},
     "keep": {"rollout": {"keep": 2, "keep_per": "site"}},
     "none": {},
@@ -70,12 +71,52 @@ def release_both(world, options):
         changes.apply(world, _set_version(world), options, release=1)
 
 
-@registry.action(weight=3, needs=_are_declared, settings=tuple(SETTINGS), file=FILES)
+@registry.action(
+    weight=3, needs=_are_declared, often=registry.has_windows, settings=tuple(SETTINGS), file=FILES
+)
 def set_signs_rollout(world, settings, file):
     if teams.declared(world.document):
         world.apply(
             lambda wanted: teams.declared(wanted).update(signs=SETTINGS[settings]), _scope(world, file)
         )
+
+
+@registry.action(
+    weight=3,
+    needs=lambda draw: teams.SHOP in teams.declared(draw.world.document),
+    often=registry.has_windows,
+    settings=("window", "night", "none"),
+    file=FILES,
+)
+def set_shop_window(world, settings, file):
+    if teams.SHOP in teams.declared(world.document):
+        scope = "--app shop" if file == "section" else ""
+        world.apply(lambda wanted: teams.declared(wanted).update(shop=SETTINGS[settings]), scope)
+
+
+@registry.action(
+    weight=5,
+    needs=lambda draw: draw.chain.calls,
+    often=lambda draw: float(_are_declared(draw)),
+    file=FILES,
+    options=registry.options,
+    release=(0, 1),
+)
+def change_port(world, file, options, release):
+    """The shop's team moves the shop to another port, which the signs call."""
+    port = document.SHOP_PORT + world.number
+    is_section = file == "section" and not release and teams.SHOP in teams.declared(world.document)
+    scope = "--app shop" if is_section else ""
+    changes.apply(world, lambda edited: document.set_shop_port(edited, port), f"{scope} {options}", release)
+
+
+@registry.action(weight=0, site=registry.site, ports=("0",))
+def expect_ports(world, site, ports):
+    """`ports` lists the changes that have set the ports of a site's shops and signs, in ascending order."""
+    serving = [run for run in world.records.running() if run.site == site and run.serves(KERNEL.now)]
+    found = sorted(run.port - document.SHOP_PORT for run in serving if run.port)
+    if found != [int(number) for number in str(ports).split()]:
+        raise BrokenPromiseError("story", f"the programs of {site} have the ports of {found}, not {ports}")
 
 
 @registry.action(

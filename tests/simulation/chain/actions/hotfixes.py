@@ -18,7 +18,7 @@ def fix(world, site, setting, options=""):
     """Change a site's variable. The operator does not wait if something may rightly delay the fix for a long time."""
     number = world.number
     program = "sign" if setting == "banner" else "shop"
-    options += " --urgent --wait reachable" if _is_calm(world, site, program) else " --urgent"
+    options += " --urgent --wait reachable" if is_calm(world, site, program) else " --urgent"
     world.apply(lambda wanted: wanted["sites"][site]["variables"].update({setting: str(number)}), options)
     request = world.records.requests[-1]
     if "--wait reachable" in options and request.status and not request.is_refused:
@@ -26,9 +26,13 @@ def fix(world, site, setting, options=""):
         releases.check_exit(world.records, request, site, KERNEL.now)
 
 
-def _is_calm(world, site, program):
+def is_calm(world, site, program, ignoring=()):
     records = applications.view(world.records, program)
-    faults = [one for one in records.disturbed(KERNEL.now - CALM_S) if one.kind != "line" or one.site == site]
+    faults = [
+        one
+        for one in records.disturbed(KERNEL.now - CALM_S, ignoring=ignoring)
+        if one.kind != "line" or one.site == site
+    ]
     are_applies = all(map(changes.is_plain, records.accepted()))
     is_delayed = faults or records.sales or records.broken_versions or records.freezes
     return are_applies and not is_delayed and not observing.is_migrating(world)

@@ -1,10 +1,49 @@
 """A pipeline applies the document after a merge."""
 
-from tests.simulation.chain import registry
+from tests.simulation.chain import registry, teams
+from tests.simulation.chain.actions import changes, hotfixes
+from tests.simulation.chain.promises import applications, pipelines
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
 PROMPT_S = 30.0
+WAIT = "--wait scheduled --timeout 90s"
+OPTIONS = (
+    "",
+    "",
+    "--window 22:00-05:00",
+    "--stages 1,rest --stage-time 3s",
+    "--auto-revert --stage-time 3s",
+    "--replace",
+    "--now",
+)
+
+
+@registry.action(
+    weight=4,
+    often=registry.has_windows,
+    when=lambda world, what, **_: what != "signs" or "sign" in world.document["templates"],
+    what=("shop", "signs", "broken"),
+    options=OPTIONS,
+)
+def run_pipeline(world, what, options):
+    """A team's pipeline releases a version, and relies on the exit code."""
+    if what == "signs" and "sign" not in world.document["templates"]:
+        return
+    program, number = "sign" if what == "signs" else "shop", world.number
+    is_calm = all(hotfixes.is_calm(world, site, program) for site in world.document["sites"])
+    if what == "signs":
+        scope = "--app signs" if teams.declared(world.document) else ""
+        world.apply(
+            lambda edited: edited["variables"].update(sign_version=str(number)), f"{scope} {options} {WAIT}"
+        )
+    elif what == "shop":
+        changes.release(world, f"{options} {WAIT}")
+    else:
+        changes.release_broken(world, f"{options} {WAIT}", noticed=1)
+    own = applications.view(world.records, program)
+    if (request := own.requests[-1]).number == number and not request.is_refused:
+        pipelines.check_exit(own, request, program, KERNEL.now, is_calm=is_calm)
 
 
 @registry.action(weight=0, site=registry.site, options=("",), status=(0,))
@@ -13,7 +52,7 @@ def merge(world, site, options, status):
     number, began = world.number, KERNEL.now
     result = world.apply(
         lambda wanted: wanted["sites"][site]["variables"].update(tax=str(number)),
-        f"{options} --wait scheduled --timeout 90s",
+        f"{options} {WAIT}",
     )
     if result.status != status or KERNEL.now - began > PROMPT_S:
         raise BrokenPromiseError(

@@ -16,7 +16,7 @@ registry.OPTIONS += ["--urgent", "--urgent"]
 WINDOWS = ("Mon-Sun 01:00-03:00", "Mon-Thu 22:00-05:00, Fri-Sun 10:00-20:00", "Sun 02:00-06:00", "")
 
 
-@registry.action(weight=3, site=registry.site, window=WINDOWS)
+@registry.action(weight=3, often=registry.has_windows, site=registry.site, window=WINDOWS)
 def set_site_window(world, site, window):
     world.apply(lambda wanted: wanted["sites"][site].update(window=window.split(", ") if window else []))
 

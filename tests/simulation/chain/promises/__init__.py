@@ -7,6 +7,7 @@ calls `Records.excuse` to count the case.
 from tests.simulation.chain.promises import (
     addresses,
     applications,
+    calls,
     customers,
     data,
     deadlines,
@@ -56,6 +57,7 @@ class Checker:
             releases.check_identity(own, sight.rollout, now)
             releases.check_fixes(own, sight.problems, now)
         releases.check_blame(self._records, sight.rollout)
+        calls.check(self._records, sight.servers, now)
         applications.check_delays(self._records, now, wall)
         for own in applications.by_forecasts(self._records):
             forecasts.check_stops(own)

@@ -10,7 +10,7 @@ import json
 
 import msgspec
 
-from tests.simulation.chain import naming, teams
+from tests.simulation.chain import document, naming, teams
 from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -29,8 +29,22 @@ def assign(records, request):
         request.parts = {team: (seen[team], request.programs) for team in PROGRAMS}
         return
     concerned = [one for one in PROGRAMS if _concerns(_restricted(records, one), request, one, seen[one])]
+    if _may_change_port(records, request):
+        concerned = list(PROGRAMS)
     for team in concerned or PROGRAMS:  # the options of an unchanged document apply to whatever waits
         _include(request, team)
+
+
+def _may_change_port(records, request):
+    """Return whether a request may give the shops another port. The signs that call the shops share that port."""
+    requests = [*records.accepted(), request]
+    ports = [document.shop_port(one.document) for one in requests]
+    if len(set(ports)) == 1 or team_named(request.words) == teams.SIGNS:
+        return False
+    first_change = next(at for at, port in enumerate(ports) if port != ports[0])
+    return (
+        ports[-1] != ports[-2] or any(map(_may_undo, requests[first_change:-1])) or changes.can_undo(request)
+    )
 
 
 def _include(request, team):
@@ -50,7 +64,7 @@ def note_result(records, request):
 
 def _share_safeguards(request):
     """A joint release has the stages and the automatic revert of each application in it."""
-    sections = [document["rollout"] for document, _ in request.parts.values()]
+    sections = [seen["rollout"] for seen, _ in request.parts.values()]
     for setting in ("stages", "auto_revert"):
         if value := next(filter(None, (one.get(setting) for one in sections)), None):
             for section in sections:
@@ -100,8 +114,8 @@ def _is_system_wide(request):
     return not SYSTEM_WIDE.isdisjoint(request.words)
 
 
-def _text(document):
-    return json.dumps({**document, naming.STYLE: naming.current(document)}, sort_keys=True)
+def _text(seen):
+    return json.dumps({**seen, naming.STYLE: naming.current(seen)}, sort_keys=True)
 
 
 def _since_last_apply(requests):
