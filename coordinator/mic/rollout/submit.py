@@ -27,7 +27,7 @@ from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
-from coordinator.mic.rollout.planning import conditions, guards
+from coordinator.mic.rollout.planning import conditions, guards, shared_windows
 from coordinator.mic.rollout.reports import combined_responses
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
@@ -141,6 +141,7 @@ async def _start_releases(
     """Start the releases of a change, one transaction each, if all of them pass their checks. Only the last one stores
     the idempotency key, so that a retry completes an interrupted change.
     """
+    await _check_shared_windows(ctx, caller, parts)
     if len(parts) == 1:
         return await _start(caller, parts[0])
     trials = (
@@ -160,6 +161,16 @@ async def _start_releases(
                 error.message += f"; the release of {wording.listing(started)} has started nevertheless"
             raise
     return combined_responses.combine_applied(responses)
+
+
+async def _check_shared_windows(
+    ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.ReleasePart]
+) -> None:
+    if calls := await shared_windows.waiting_calls(ctx):
+        releases = [
+            (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
+        ]
+        shared_windows.check(ctx, calls, releases)
 
 
 async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Applied:
@@ -260,6 +271,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     async with section_files.locate_errors(ctx, change.application, change.source):
         parts = await routing.parts(ctx, caller, change, document)
         plans = [await _plan(caller, part, arguments) for part in parts]
+    await _check_shared_windows(ctx, caller, parts)
     if not tracks.application_names(ctx.state):
         return plans[0]
     planned = plans[0]

@@ -1,0 +1,173 @@
+"""Keeps two applications in one window while a new address or port, which one of them calls, is still waiting.
+
+`windows.check_references` gives such a change one window. Each application keeps its own list of pending changes,
+though, so a later change of only one of them could give that application another window, or none.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import applications, expansion, maintenance_windows, model, references
+from coordinator.mic.config import plan
+from coordinator.mic.request import context, tracks
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout.planning import conditions, windows
+from coordinator.mic.rollout.tracks import request
+from coordinator.propagation.protocol import objects, restarts
+
+_Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
+
+
+class WaitingRole(msgspec.Struct, frozen=True):
+    """A role whose application waits for a window on the role's server."""
+
+    placed: expansion.PlacedRole
+    application: str
+    running: int
+    """The revision that the application runs there."""
+    restart: pending.Restart
+
+
+class Call(msgspec.Struct, frozen=True):
+    """A reference to another application's role, whose new value both roles will start in the same window."""
+
+    caller: WaitingRole
+    callee: WaitingRole
+    reference: str
+    value: str
+
+
+async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
+    """Return the references between applications whose new value is still waiting on both sides."""
+    if not (ctx.state.document.applications and pending.has_pending_restarts(ctx)):
+        return []
+    servers = {entry.name: server for server, entry in ctx.convergence.targets.items()}
+    loaded: dict[int, expansion.Expanded | None] = {ctx.state.version.revision: ctx.state.expanded}
+
+    def waiting(placed: expansion.PlacedRole) -> WaitingRole | None:
+        application = applications.of_role(ctx.state.document, placed.name)
+        own, server = tracks.context_for_track(ctx, application), placed.server and servers.get(placed.server)
+        if (
+            not server
+            or (restart := pending.restart_of(own, server)) is None
+            or not restart.conditions.period
+        ):
+            return None
+        return WaitingRole(placed, application, pending.running_revision(own, server), restart)
+
+    async def value_in(revision: int, role: names.RoleName, reference: str) -> str | None:
+        if revision not in loaded:
+            document = await ctx.document(revision)
+            loaded[revision] = (
+                None
+                if document is None
+                else await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
+            )
+        return _value(loaded[revision], role, reference)
+
+    calls = []
+    for role, reference, called in _references_between_applications(ctx.state.expanded):
+        caller, callee = waiting(role), waiting(called)
+        if caller and callee and caller.restart.conditions.period == callee.restart.conditions.period:
+            value = await value_in(caller.restart.revision, role.name, reference)
+            running = {await value_in(one.running, role.name, reference) for one in (caller, callee)}
+            if value is not None and running.isdisjoint({None, value}):
+                calls.append(Call(caller, callee, reference, value))
+    return calls
+
+
+def _references_between_applications(
+    active: expansion.Expanded,
+) -> Iterator[tuple[expansion.PlacedRole, str, expansion.PlacedRole]]:
+    for placed in active.roles.values():
+        for reference in placed.references if placed.running else ():
+            called = active.roles.get(references.role_of(reference))
+            if called is not None and len(applications.owners(active.document, placed.name, called.name)) > 1:
+                yield placed, reference, called
+
+
+def _value(expanded: expansion.Expanded | None, role: names.RoleName, reference: str) -> str | None:
+    placed = None if expanded is None else expanded.roles.get(role)
+    return None if placed is None else placed.references.get(reference)
+
+
+def check(
+    ctx: context.RequestContext,
+    calls: Sequence[Call],
+    releases: Sequence[tuple[context.RequestContext, request.Proposal]],
+) -> None:
+    """Reject a change whose releases, taken together, would leave the two sides of a call in different windows."""
+    if any(proposal.migration_steps for _, proposal in releases):
+        return  # every application starts a step before the next one begins
+    active, revision = ctx.state.document, max(ctx.state.records) + 1
+    changes = {
+        name: _changes_by_server(tracks.context_for_track(ctx, name), None, revision)
+        for name in tracks.application_names(ctx.state)
+    }
+    for own, proposal in releases:
+        changes |= dict.fromkeys(own.applications, _changes_by_server(own, proposal, revision))
+    documents = [
+        one.document for _, proposal in releases for one in (proposal.document, proposal.staged) if one
+    ]
+    expanded = [expansion.expand(one) for one in documents]
+    for call in calls:
+        caller, callee = call.caller, call.callee
+        if all(_value(one, caller.placed.name, call.reference) != call.value for one in expanded):
+            continue  # the change replaces the new value, so it is a joint release itself
+        (first, own_text), (second, other_text) = (
+            _window_after(one, changes[one.application], revision, active, documents)
+            for one in (caller, callee)
+        )
+        if first != second and own_text != other_text:
+            window = caller.restart.conditions.period
+            raise windows.CannotWaitError(
+                f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of "
+                f"{callee.application} wait for the window {window} to switch to a new address or port together, "
+                "and this change would separate them",
+                hint="start the waiting change first with `tiercast rollout resume --now`, "
+                f"or leave the windows as they are and pass --window '{window}'",
+            )
+
+
+def _changes_by_server(
+    ctx: context.RequestContext, proposal: request.Proposal | None, revision: int
+) -> _Changes:
+    """Return the pending changes of a track, once the proposal has become active as `revision`."""
+    assert ctx.state.content.target is not None
+    target, document = ctx.state.content.target.content, ctx.state.document
+    if proposal is not None and not proposal.is_unchanged:
+        document = proposal.document.document
+        change = conditions.Change(revision, document, proposal.plan.difference, proposal.policy)
+        restart_policy = conditions.restart_policy_for_activation(ctx, ctx.state, change)
+        target = msgspec.structs.replace(target, window=restart_policy)
+    elif proposal is not None and proposal.policy.forced:
+        return {}
+    return pending.by_server(target, document)
+
+
+def _window_after(
+    role: WaitingRole,
+    changes: _Changes,
+    revision: int,
+    active: model.Document,
+    documents: Sequence[model.Document],
+) -> tuple[str, str]:
+    """Return the `period` for which a role will wait, and the text of that window."""
+    assert role.placed.server is not None
+    assert role.placed.site is not None
+    site = role.placed.site
+    owed = restarts.combine_conditions(
+        one.conditions
+        for one in changes.get(role.placed.server, ())
+        if one.application in {"", role.application}
+        and restarts.applies_to_switch(one, role.running, revision)
+    )
+    if owed is None:
+        return "", ""
+    unedited = maintenance_windows.of_site(active, site)
+    edited = (
+        one for one in documents if site in one.sites and maintenance_windows.of_site(one, site) != unedited
+    )
+    return owed.period, restarts.maintenance_window_text(owed, site, *edited, active)
