@@ -64,6 +64,6 @@ async def advance_cleanup(ctx: context.RequestContext, *, late: bool = False) ->
     deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in move.former]
     deletes += [commands.delete(keys.member(server)) for server in move.former if move.external]
     async with ctx.write_lock:
-        await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
+        await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.root.state))
     _LOG.info("the store has moved", members=len(move.members), former=len(move.former))
     return ()

@@ -102,7 +102,7 @@ async def cancel_move(ctx: context.RequestContext) -> None:
     deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in servers]
     async with ctx.write_lock:
         if await move_in_progress(ctx) == move:  # it may have been decided meanwhile
-            await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
+            await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.root.state))
 
 
 async def ready_move(ctx: context.RequestContext) -> moves.StoreMove | None:
@@ -264,7 +264,7 @@ async def _begin_move(
     known = ctx.state.content.admissions
     detail = f"the store is copied to {', '.join(known[server].content.name for server in wanted)}"
     async with ctx.write_lock:
-        await ctx.commit(context.Change(puts, ctx.state, caller=caller, detail=detail))
+        await ctx.commit(context.Change(puts, ctx.root.state, caller=caller, detail=detail))
     return move
 
 
