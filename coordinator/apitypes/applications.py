@@ -29,6 +29,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     message: str = ""
     artifacts: tuple[str, ...] = ()
     """The names of the artifacts that the application's roles use."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):

@@ -324,6 +324,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     """
     releases: tuple[apitypes_stages.Release, ...] = ()
     """All unfinished releases, if `change` is set."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):
@@ -598,6 +600,12 @@ class RevisionView(msgspec.Struct, frozen=True):
     """The applications that the revision changed, if the document declares applications."""
     continues_in: int = 0
     """The later revision that carries this revision's staged rollout, because another change has passed it."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
+    activated_as: int = 0
+    """The later revision with which this revision's staged rollout became active, because other changes had passed it."""
+    outcome_of: int = 0
+    """The earlier release that this revision contains, if `outcome` is the outcome of that release."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

@@ -129,3 +129,5 @@ class Forecast(msgspec.Struct, frozen=True, kw_only=True):
     """The sites that still owe an urgent change, and that cannot get it without a later release."""
     applications: tuple[str, ...] = ()
     """The applications whose restarts the forecast lists. It is empty if the document declares none."""
+    first_revisions: dict[int, int] = {}
+    """For `revision` and the waiting revisions, the revision with which the release began, if that is another one."""

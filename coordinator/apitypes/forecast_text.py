@@ -1,5 +1,6 @@
 """Formats a forecast as the lines that end a plan. The text stays short however many sites restart."""
 
+import re
 from collections.abc import Iterator, Sequence
 
 from coordinator.apitypes import forecast
@@ -10,6 +11,7 @@ NAMES = 10
 PROGRAMS = 4
 SCHEDULED_GROUPS = 2  # more groups that the change leaves alone share one line
 NOTES = 8
+_DATE = re.compile(r"\d{4}-\d\d-\d\d ")
 _UNCHANGED = "unchanged:"
 _ORIGINS = {"kind": "implied"}
 _WARNINGS = frozenset({"last_replica", "older_agent", "stages"})
@@ -105,7 +107,7 @@ def _is_informative(group: forecast.Restarts) -> bool:
 def _format_time(group: forecast.Restarts) -> str:
     parts = (
         "after the freeze," if group.when == forecast.FREEZE else "",
-        group.local_time,
+        group.local_time and f"{wording.format_time(group.at)} ({_DATE.sub('', group.local_time)})",
         f"in step {group.step}" if group.step else "",
         f"in stage {group.stage}" if group.stage else "",
         "once the rollout continues" if group.when == forecast.ROLLOUT else "",
@@ -161,7 +163,9 @@ def _format_cause(group: forecast.Restarts, prediction: forecast.Forecast) -> st
 def _revisions(numbers: Sequence[int], prediction: forecast.Forecast) -> str:
     known = prediction.messages
     named = (
-        f"{number} ({known[number][:60]})" if number in known else str(number) for number in reversed(numbers)
+        f"{prediction.first_revisions.get(number, number)}"
+        + (f" ({known[number][:60]})" if number in known else "")
+        for number in reversed(numbers)
     )
     return f"{'revision' if len(numbers) == 1 else 'revisions'} {wording.listing(named, 2)}"
 

@@ -272,6 +272,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     """The id of the trace in which a revision was applied. Only events from the stored history have this field."""
     applications: tuple[str, ...] = ()
     """The applications that the event concerns, or nothing if it concerns the whole system."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
 
     def concerns(self, application: str) -> bool:
         """Return whether the event matters to an application. An empty name stands for all applications."""

@@ -5,6 +5,7 @@ from coordinator.cli import session
 from coordinator.client import api_client, polling
 
 SLACK_S = polling.SLACK_S
+QUIET_S = 60.0  # most changes are complete sooner, and a longer wait should leave a trace in a pipeline's log
 
 
 def retry_line(client: api_client.Client, error: errors.TiercastError) -> str:
@@ -19,18 +20,28 @@ class Poller(polling.Poller):
     only when the state has changed.
     """
 
-    def __init__(self, console: session.Session, client: api_client.Client) -> None:
+    def __init__(
+        self, console: session.Session, client: api_client.Client, *, is_quiet: bool = False
+    ) -> None:
+        """Create a poller. With `is_quiet` and no terminal, `QUIET_S` seconds pass before each progress line."""
         super().__init__(client, console.clock, console.sleep)
+        self._pause_s = QUIET_S if is_quiet else 0.0
+        self._printed_at = console.clock.monotonic()
         self._console = console
         self._reported = ""
 
     def retrying(self, error: errors.TiercastError, prefix: str) -> None:
-        self.report(prefix + retry_line(self.client, error), api_client.code_of(error))
+        self._print_if_changed(prefix + retry_line(self.client, error), api_client.code_of(error))
 
     def report(self, line: str, state: str = "") -> None:
         """Print a progress line. If there is no terminal, the line is printed only if `state` has changed since the
         last call. `state` must therefore not contain elapsed times. By default, the whole line is compared.
         """
-        if self._console.terminal or (state or line) != self._reported:
+        if self._console.terminal or self._console.clock.monotonic() - self._printed_at >= self._pause_s:
+            self._print_if_changed(line, state or line)
+
+    def _print_if_changed(self, line: str, state: str) -> None:
+        if self._console.terminal or state != self._reported:
             self._console.progress(line)
-        self._reported = state or line
+            self._printed_at = self._console.clock.monotonic()
+        self._reported = state

@@ -48,18 +48,19 @@ class Waiter:
         leaves_waiting: bool = False,
         for_interrupted: bool = True,
         for_change: bool = False,
+        is_quiet: bool = False,
     ) -> None:
         """Create a waiter for one rollout. If `for_window` is false, the waiter returns as soon as the remaining
         servers are only waiting for their maintenance windows. If `leaves_waiting` is set, the rollout is complete
         without the servers that wait for an earlier change or for the end of a freeze. For `for_interrupted` and
-        `for_change`, see `waiting.rollout_views`.
+        `for_change`, see `waiting.rollout_views`, and for `is_quiet`, see `polling.Poller`.
         """
         self._for_window = for_window
         self._leaves_waiting = leaves_waiting
         self._for_interrupted = for_interrupted
         self._for_change = for_change
         self._console = console
-        self._poller = polling.Poller(console, client)
+        self._poller = polling.Poller(console, client, is_quiet=is_quiet)
         self._rollout = rollout
         self._view: base.RolloutView | None = None
 

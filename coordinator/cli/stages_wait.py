@@ -33,7 +33,7 @@ class Waiter:
             f"tiercast rollout{releases.app_option_text(() if applied is None else applied.applications)}"
         )
         self._console = console
-        self._poller = polling.Poller(console, client)
+        self._poller = polling.Poller(console, client, is_quiet=True)
         self._revision = revision
         self.started = 0.0
         """The wall-clock time at which the rollout started, once the coordinator has reported it."""
@@ -75,7 +75,6 @@ class Waiter:
             only_windows = view.waiting_for == "window"
             if only_windows and level is rollout_wait.Level.SCHEDULED:
                 if view.rollout or waiting.is_distributed(self._poller):
-                    self._console.message(stages_text.progress(view))
                     return exits.Exit.OK, view.rollout
             elif view.state in _HALTED or (only_windows and not for_window):
                 self._explain(view)

@@ -1,5 +1,6 @@
-"""Formats counts and lists of names for messages and command output."""
+"""Formats counts, times and lists of names for messages and command output."""
 
+import datetime as dt
 from collections.abc import Iterable
 
 NAMES_LISTED = 5
@@ -35,6 +36,14 @@ def listing(
     if not rest or not listed:
         return separator.join(listed) or rest
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
+
+
+def format_time(wall_s: float) -> str:
+    """Format a timestamp in UTC to the second. A value that is out of range is shown as a number."""
+    try:
+        return dt.datetime.fromtimestamp(wall_s, dt.UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+    except (OverflowError, ValueError, OSError):
+        return str(wall_s)
 
 
 def escape_line_breaks(text: str) -> str:

@@ -198,9 +198,9 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromiu
             state="stopped", outcome="failed", rollout="ro-7"
         )  # active everywhere, so only an abort is left
         await page.clock.fast_forward(5_000)
-        await expect(page.get_by_role("main").locator("header button")).to_have_text(["Abort"])
-        await page.get_by_role("button", name="Abort").click()
-        await expect(page.get_by_role("button", name="Abort the rollout")).to_be_disabled()
+        await expect(page.get_by_role("main").locator("header button")).to_have_text(["Undo"])
+        await page.get_by_role("button", name="Undo").click()
+        await expect(page.get_by_role("button", name="Undo the release")).to_be_disabled()
         assert person.wrong == []
 
 

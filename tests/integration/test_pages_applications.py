@@ -69,7 +69,7 @@ async def test_the_page_shows_the_versions_of_all_branches_and_controls_one_appl
         templates = chain.mic.ctx.state.document.templates
         assert ("sale" in str(templates["signs"]), "releases/1/" in str(templates["shop"])) == (True, True)
 
-        await page.get_by_role("button", name="Roll back signs").click()
+        await page.get_by_role("button", name="Undo the last release of signs").click()
         await confirm(page, "signs")
         await mic_world.until(lambda: "welcome" in str(chain.mic.ctx.state.document.templates["signs"]))
         assert person.wrong == []

@@ -82,10 +82,10 @@ async def roll_out_and_abort(person, text):
     await page.get_by_role("button", name="Pause").click()
     await page.get_by_role("button", name="Resume").click()
     await expect(page.get_by_role("button", name="Pause")).to_be_visible()
-    await page.get_by_role("button", name="Abort").click()
+    await page.get_by_role("button", name="Undo").click()
     await page.get_by_role("dialog").get_by_role("textbox").fill("3")
     await page.keyboard.press("Enter")
-    await expect(page.get_by_role("button", name="Abort")).to_have_count(0)
+    await expect(page.get_by_role("button", name="Undo")).to_have_count(0)
 
 
 async def read_hidden_values(person):

@@ -22,7 +22,7 @@ const pinList = ({ pins }) => listing(Object.entries(pins).map((pin) => pin.join
 
 // What a site really runs, or last reported if it is offline. `common` holds the artifacts to leave out.
 function runningText(site, common = []) {
-  const { artifacts, revisions, is_uncertain: isUncertain, has_fallen_back: hasFallenBack, state } = site;
+  const { artifacts, releaseNumbers: revisions, is_uncertain: isUncertain, has_fallen_back: hasFallenBack, state } = site;
   if (state === "not_installed") return "–";
   const own = artifacts?.filter((name) => !common.includes(name));
   const ofRevisions = hasFallenBack ? revisions.slice(-1).map((one) => `before ${revisionText(one)}`) : revisions.map(revisionText);
@@ -104,7 +104,7 @@ export async function applications(main, { who }) {
     const { back } = await get(`${CFG}/revisions`, { application, limit: 1 });
     if (!back) throw new Error(`There is no earlier version of ${application}`);
     const planned = await send("POST", `${CFG}/plan`, { source: { revision: back }, rollback: true, application });
-    const fields = await agreed(planned, { button: "Roll back", what: `${application} returns to its version of revision ${back} now, at all sites.`, word: application });
+    const fields = await agreed(planned, { button: "Undo the release", what: `${application} returns to its version of revision ${back} now, at all sites.`, word: application });
     if (fields) await send("POST", `${CFG}/rollback`, { to: back, application, message: `rollback of ${application} to revision ${back}`, ...fields });
   };
 
@@ -120,10 +120,12 @@ export async function applications(main, { who }) {
   }
 
   function applicationCard(application) {
-    const { name, releases, sites } = application;
+    const { name, releases, versions } = application;
+    const numbers = new Map(versions.map(({ revision, first_revision: first }) => [revision, first]));
+    const sites = application.sites.map((site) => ({ ...site, releaseNumbers: site.revisions.map((one) => numbers.get(one) || one) }));
     return card([name, badge(overallState(application)), name === "default" && h("small", {}, "The roles outside all other applications"),
-      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && button(`${name}-rollback`, "Roll back", name, rollBack(name)))],
-    releases.map((release) => releaseBanner(name, release)), versionTable(application), waitList(sites), siteTiles(name, sites));
+      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
+    releases.map((release) => releaseBanner(name, release)), versionTable({ name, versions, sites }), waitList(sites), siteTiles(name, sites));
   }
 
   await load();

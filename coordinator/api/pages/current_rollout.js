@@ -50,7 +50,7 @@ function situation({ state, reason, hint, confirmation }) {
   const lines = [reason, withCode(hint)];
   return [
     confirmation?.state === "waiting" && banner("warn", "This change needs your confirmation", [[`Unless you confirm it, every server returns to revision ${confirmation.previous[1]}`, confirmation.until > 0 && [" at ", time(confirmation.until)], "."]]),
-    state === "stopped" ? banner("bad", "The rollout has failed", [...lines, "Fix the cause, or abort the rollout to restore the previous revision."])
+    state === "stopped" ? banner("bad", "The rollout has failed", [...lines, "Fix the cause, or undo the release."])
       : reason && banner(state === "running" ? "busy" : "warn", { running: "In progress", paused: "The rollout is paused", aborted: "The rollout was aborted" }[state] ?? "Result", lines),
   ];
 }
@@ -93,13 +93,13 @@ export function watchRollout(who, alert, changed) {
   const abort = (revision, otherwise, word) => async () => {
     const notes = revision ? (await request("abort", revision, { dry_run: true })).forecast?.notes : [];
     const note = notes?.find(({ kind }) => kind === "undo");
-    return (await confirmed(note ? `This ${note.message}.` : otherwise, "Abort the rollout", String(word))) && request("abort", revision);
+    return (await confirmed(note ? `This ${note.message}.` : otherwise, "Undo the release", String(word))) && request("abort", revision);
   };
 
   const releaseControls = ({ revision, state }) => {
     const [action, label] = NEXT_ACTION[state] ?? [];
     return buttons(action && button(`release-${revision}-${action}`, label, () => request(action, revision)),
-      button(`release-${revision}-abort`, "Abort", abort(revision, `This undoes revision ${revision}.`, revision), "danger"));
+      button(`release-${revision}-abort`, "Undo", abort(revision, `This undoes revision ${revision}.`, revision), "danger"));
   };
 
   const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration, applications = [] }) => {
@@ -118,7 +118,7 @@ export function watchRollout(who, alert, changed) {
       hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
       hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
       hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
-      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", abort(migration ? 0 : revision, `${applications.length ? `The roles of ${listing(applications)}` : "All servers"} return to the configuration of revision ${base}.`, base), "danger"),
+      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Undo", abort(migration ? 0 : revision, `${applications.length ? `The roles of ${listing(applications)}` : "All servers"} return to the configuration of revision ${base}.`, base), "danger"),
     ];
   };
 

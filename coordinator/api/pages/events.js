@@ -3,11 +3,12 @@
 import { empty } from "./components.js";
 import { h } from "./dom.js";
 import { live } from "./live.js";
-import { countedStates, look, serverState, time } from "./words.js";
+import { countedStates, look, releaseNumber, serverState, time } from "./words.js";
 
 const SHOWN = 12;
 
-function sentence({ kind, version: [, revision], author, message, reason, now, ...event }) {
+function sentence({ kind, author, message, reason, now, ...event }) {
+  const revision = releaseNumber(event);
   const [why, by] = [reason ? `: ${reason}` : "", `${author ? ` by ${author}` : ""}${message ? `: ${message}` : ""}`];
   if (kind === "revision") return `Revision ${revision} was applied${by}`;
   if (kind === "rollout") return `Rollout of revision ${revision}: ${now}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} servers ready` : ""}`;

@@ -3,7 +3,7 @@
 import { banner, field, textInput, withCode } from "./components.js";
 import { h } from "./dom.js";
 import { table } from "./table.js";
-import { count, listing } from "./words.js";
+import { count, listing, time } from "./words.js";
 
 const PROGRAMS = 4; // more programs are counted, and listed on demand
 const NOTES = 10;
@@ -49,11 +49,12 @@ export function earlyWarning(forecast) {
   return banner("warn", `This also starts ${early(forecast.early)} ahead of their maintenance window`, [listing(sites), instead && `To leave them waiting, ${remedy}.`].filter(Boolean));
 }
 
-function when({ when: wait, local_time: time, stage, step, offline, not_installed: isPlanned }) {
+function when({ when: wait, at, local_time: local, stage, step, offline, not_installed: isPlanned }) {
   const isExact = ["window", "freeze"].includes(wait) && !offline;
   const parts = [wait === "freeze" && "after the freeze", step && `in step ${step}`, stage && `in stage ${stage}`,
-    wait === "rollout" && "once the rollout continues", time && (isExact ? time : `not before ${time}`)];
-  return parts.filter(Boolean).join(", ") || (isPlanned ? "on joining" : offline ? "on reconnecting" : "now");
+    wait === "rollout" && "once the rollout continues"].filter(Boolean);
+  if (local) return [[...parts, isExact ? "" : "not before "].join(", "), time(at), h("small", {}, ` (${local.replace(/\d{4}-\d\d-\d\d /, "")})`)];
+  return parts.join(", ") || (isPlanned ? "on joining" : offline ? "on reconnecting" : "now");
 }
 
 function programs({ servers, server_count: serverCount, program_count: total }) {
@@ -70,8 +71,8 @@ function how({ keep, servers }) {
   return keep ? `in turn, keeping ${count(keep, "replica")} up` : "all replicas together";
 }
 
-function why({ cause, waiting_revisions: numbers, window }, messages) {
-  const waiting = listing(numbers.toReversed().map((number) => `revision ${number}${messages[number] ? ` (${messages[number]})` : ""}`), numbers.length, 2);
+function why({ cause, waiting_revisions: numbers, window }, { messages, first_revisions: first = {} }) {
+  const waiting = listing(numbers.toReversed().map((number) => `revision ${first[number] ?? number}${messages[number] ? ` (${messages[number]})` : ""}`), numbers.length, 2);
   if (cause === "early") return h("strong", { class: "warn" }, `${waiting}, ahead of the window`);
   if (cause === "handover") return "to follow the active instance of a standby group";
   if (cause === "rescheduled") return `${waiting}, moved to the window ${window}`;
@@ -81,12 +82,12 @@ function why({ cause, waiting_revisions: numbers, window }, messages) {
 
 export function forecastDetails(forecast) {
   if (!forecast?.restarts.length) return null;
-  const { restarts, notes, policy, messages } = forecast;
+  const { restarts, notes, policy } = forecast;
   const inForce = policy.filter(({ name, value, origin }) => origin !== "default" || (["stages", "keep"].includes(name) && !["", "0"].includes(value)));
   return [
     h("h3", {}, "Restarts"),
     table("Restarts", ["When", "Sites", "Programs", "How", "Why"], restarts.map((group) => [
-      when(group), [listing(group.sites), group.offline && h("small", {}, group.not_installed ? " (not installed)" : " (offline)")], programs(group), how(group), why(group, messages),
+      when(group), [listing(group.sites), group.offline && h("small", {}, group.not_installed ? " (not installed)" : " (offline)")], programs(group), how(group), why(group, forecast),
     ])),
     notes.slice(0, NOTES).map(({ kind, message }) => (WARNINGS.has(kind) ? banner("warn", withCode(message)) : h("p", { class: "quiet" }, withCode(message)))),
     notes.length > NOTES && h("p", { class: "quiet" }, `The page omits ${count(notes.length - NOTES, "more note")}.`),

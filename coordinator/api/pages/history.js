@@ -8,13 +8,18 @@ import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
 import { startChoice } from "./forecast.js";
 import { table } from "./table.js";
-import { badge, time } from "./words.js";
+import { badge, releaseNumber, time } from "./words.js";
 
 // A superseded revision shows only the outcome of its rollout, if the rollout had one.
-function stateOf({ state, outcome }) {
+function stateOf({ state, outcome, continues_in: later, outcome_of: other }) {
+  if (later) return [badge("prepared"), " ", badge(outcome)];
+  if (other && ["aborted", "reverted"].includes(outcome)) return [badge(state), h("small", {}, ` revision ${other} ${outcome}`)];
   if (state === "superseded") return badge(outcome && outcome !== "running" ? outcome : state);
   return [badge(state), outcome && [" ", badge(outcome)]];
 }
+
+// A staged release has one row, for the revision with which it became active, or else for its first one.
+const standsForRelease = (entry) => !entry.activated_as && !(entry.first_revision && ["prepared", "withdrawn"].includes(entry.state));
 
 async function comparison(old, fresh) {
   const result = await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } }).catch((problem) => problem);
@@ -38,8 +43,8 @@ export async function history(main, { who, query: filters }) {
   };
   const row = (entry) => {
     const [, number] = entry.version;
-    const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${number}`, onchange: () => pick(number, box.checked) });
-    return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`), entry.applications?.length > 0 && h("small", {}, ` ${entry.applications.join(", ")}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
+    const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${releaseNumber(entry)}`, onchange: () => pick(number, box.checked) });
+    return [[mayCompare && box, " ", link("revision", number, `Revision ${releaseNumber(entry)}`), entry.applications?.length > 0 && h("small", {}, ` ${entry.applications.join(", ")}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
   };
   async function load(before = 0) {
     const query = { before, limit: 50, ...(application && { application }) };
@@ -50,7 +55,7 @@ export async function history(main, { who, query: filters }) {
     revisions = [...revisions.filter(({ version }) => version[1] > newest), ...page.revisions, ...older];
     if (!older.length) next = page.next;
     if (!hasChanged([revisions, next])) return;
-    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
+    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.filter(standsForRelease).map(row), empty("There are no revisions yet")),
       buttons(next > 0 && h("button", { onclick: tried(result, () => load(next)) }, "Load older revisions")));
   }
   await load();
@@ -107,7 +112,8 @@ export async function revision(main, { about: [name = ""], who }) {
   };
   draw(entry);
   show(main, top,
-    card("Details", facts([["Applied", time(entry.issued)], ["Author", entry.author], ["Replaced", entry.parent > 0 && link("revision", entry.parent, `Revision ${entry.parent}`)], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]]),
+    card("Details", facts([["Applied", time(entry.issued)], ["Author", entry.author], ["Began as", entry.first_revision > 0 && `Revision ${entry.first_revision}`],
+      ["Became active as", entry.activated_as > 0 && link("revision", entry.activated_as, `Revision ${entry.activated_as}`)], ["Replaced", entry.parent > 0 && link("revision", entry.parent, `Revision ${entry.parent}`)], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]]),
       onDemand("Timing of the rollout", () => timing(number))),
     changes, wayBack, card("Document", editors.map(({ element }) => element)));
   const stopReloading = keepCurrent(main, async () => draw((await get(`${CFG}/revisions/${number}`)).revision));

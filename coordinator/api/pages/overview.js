@@ -10,7 +10,7 @@ import { problemCard } from "./problems.js";
 import { staffPrograms } from "./staff.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, look, readyAt, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, look, readyAt, releaseNumber, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -22,7 +22,7 @@ const failedCount = (state) => sum(state.sites.flatMap((site) => statesOf(site).
 // Lists the servers that have not converged or are offline, including the canaries of a staged rollout.
 export function unconverged({ rollout, next_revision: next }) {
   const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? [])].map((server) => ({ ...server, sync: server.sync === "held" ? "scheduled" : serverState(server.sync) }));
-  return [...of(next).map((server) => ({ ...server, reason: `revision ${next.version[1]}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
+  return [...of(next).map((server) => ({ ...server, reason: `revision ${releaseNumber(next)}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
 }
 
 export function unconvergedCard(state) {
@@ -49,7 +49,8 @@ function siteSummary({ sites }) {
 }
 
 function headline(state, isStaff) {
-  const { rollout, version: [, revision] } = state;
+  const { rollout } = state;
+  const revision = rollout?.first_revision || state.version[1];
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
   if (!rollout) return heading(isStaff ? (state.sites.length === 1 ? `Programs at ${state.sites[0].site}` : "Programs at your sites") : `Revision ${revision} is active`, siteSummary(state));
   const { asked } = everyone(state);
@@ -59,7 +60,7 @@ function headline(state, isStaff) {
   }
   const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} ${rollout.ready === 1 ? "is" : "are"} ready with revision ${revision}`;
   const next = state.next_revision;
-  const about = next ? (next.ready ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${next.version[1]} yet.`)
+  const about = next ? (next.ready ? `Revision ${releaseNumber(next)} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${releaseNumber(next)} yet.`)
     : rollout.converged_after_ms > 0 && (rollout.ready === asked ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
       : "Every server had this revision running. The problems below began after the rollout.");
   return heading(title, { state: badge(failedCount(state) && !next ? "failed" : rollout.state), about });

@@ -60,7 +60,7 @@ const STATES = {
   stopped: ["▲", "bad", "Stopped after a failure"],
   lost: ["✕", "bad", "Disconnected during the change"],
   stranded: ["✕", "bad", "Cannot reconnect until an operator intervenes"],
-  aborted: ["✕", "bad", "Was rolled back"],
+  aborted: ["✕", "bad", "Was undone"],
 };
 STATES.absent = STATES.offline;
 const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving", lost: "offline", no_active: "no active instance", not_installed: "not installed" };
@@ -121,6 +121,9 @@ export function time(seconds) {
   const text = today ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
   return h("time", { datetime: iso, title: iso.replace("T", " ").replace("Z", " UTC") }, text);
 }
+
+// A release keeps the number of its first revision, even if other changes pass it and give it new revisions.
+export const releaseNumber = ({ first_revision: first, version }) => first || version[1];
 
 export function count(number, word) {
   return `${number.toLocaleString("en")} ${word}${number === 1 ? "" : "s"}`;

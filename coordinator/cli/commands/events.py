@@ -183,18 +183,17 @@ def line(console: session.Session, event: views.Event) -> str:
     """Format an event as one line."""
     moment = printing.format_time(event.wall)
     clean = session.clean
+    revision = event.first_revision or event.version.revision
     match event.kind:
         case "revision":
             message = f": {event.message}" if event.message else ""
-            text = f"revision {event.version} by {event.author}{message}"
+            text = f"revision {revision} by {event.author}{message}"
             return f"{moment}  {clean(text)}"
         case "rollout":
             numbers = f"{event.ready}/{event.asked} servers ready" + (
                 f", {event.asked - event.reachable} offline" if event.asked > event.reachable else ""
             )
-            return (
-                f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
-            )
+            return f"{moment}  revision {revision} {console.coloured(clean(event.now))}: {numbers}"
         case "server" | "job":
             return f"{moment}  {past_events.format_transition(console, event)}"
         case "site":

@@ -49,19 +49,20 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
 def _line(console: session.Session, one: views.Event) -> str:
     moment, clean = printing.format_time(one.wall), session.clean
     reason = f": {clean(one.reason)}" if one.reason else ""
+    revision = one.first_revision or one.version.revision
     match one.kind:
         case "revision":
             message = f" ({clean(one.message)})" if one.message else ""
             changed = f": {clean(one.changed)}" if one.changed else ""
-            return f"{moment}  revision {one.version.revision} by {clean(one.author)}{message}{changed}"
+            return f"{moment}  revision {revision} by {clean(one.author)}{message}{changed}"
         case "stages" if one.now == "begun":
             message = f" ({clean(one.message)})" if one.message else ""
             return (
-                f"{moment}  revision {one.version.revision} in {clean(one.reason)}"
+                f"{moment}  revision {revision} in {clean(one.reason)}"
                 f" by {clean(one.author)}{message}: {clean(one.changed)}"
             )
         case "rollout" | "stages":
-            return f"{moment}  revision {one.version.revision} {console.coloured(clean(one.now))}{reason}"
+            return f"{moment}  revision {revision} {console.coloured(clean(one.now))}{reason}"
         case "hold":
             return f"{moment}  {clean(one.reason)}"
         case "failover":

@@ -252,7 +252,13 @@ def _print_status(
         notes = [session.clean(line) for line in status_summary.notes(view, every=every)]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
-            [*problems, _headline(console, view), *_sites(console, view, every=every), *server_lines, *notes]
+            [
+                *problems,
+                _headline(console, view, wide=every),
+                *_sites(console, view, every=every),
+                *server_lines,
+                *notes,
+            ]
         )
 
 
@@ -260,11 +266,18 @@ def plain_headline(view: base.StatusView) -> str:
     """Return the first line of the status without colours."""
     state, counts = status_summary.overall_state(view)
     text = f"  {state}: {counts}" if state else ""
-    return f"revision {view.version.revision}{text}"
+    return f"{_format_active_release(view)}{text}"
 
 
-def _headline(console: session.Session, view: base.StatusView) -> str:
-    line = f"revision {view.version.revision}  digest {printing.short_digest(view.digest)}"
+def _format_active_release(view: base.StatusView, *, wide: bool = False) -> str:
+    """Name the last release that has become active. In the status of an application, that is the application's own."""
+    if view.rollout is None or (wide and view.rollout.version != view.version):
+        return f"revision {view.version.revision}"
+    return rollouts.format_rollout_name(view.rollout.version.revision, view.rollout.first_revision, wide=wide)
+
+
+def _headline(console: session.Session, view: base.StatusView, *, wide: bool = False) -> str:
+    line = f"{_format_active_release(view, wide=wide)}  digest {printing.short_digest(view.digest)}"
     if view.version.generation > 1:
         line += f"  generation {view.version.generation}"
     state, counts = status_summary.overall_state(view)

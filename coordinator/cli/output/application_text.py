@@ -67,13 +67,15 @@ def _format_running(
     if site.artifacts is not None:
         parts, notes = list(site.artifacts), ["pinned"] if site.pins else []
     else:
-        messages = (
-            {}
-            if site.pins or site.has_fallen_back
-            else {one.revision: one.message for one in application.versions}
-        )
+        versions = {one.revision: one for one in application.versions}
         revisions = () if site.is_uncertain else site.revisions
-        parts = [_format_revision(revision, messages.get(revision, "")) for revision in revisions]
+        parts = [
+            _format_version(
+                versions.get(one, applications.Version(revision=one)),
+                with_message=not (site.pins or site.has_fallen_back),
+            )
+            for one in revisions
+        ]
         pins = [
             f"{name}={value[: releases.MESSAGE_CHARACTERS]}" if with_values else name
             for name, value in site.pins.items()
@@ -86,7 +88,8 @@ def _format_running(
     return (", ".join(parts) or "nothing") + (f" ({'; '.join(notes)})" if notes else "")
 
 
-def _format_revision(revision: int, message: str) -> str:
+def _format_version(version: applications.Version, *, with_message: bool) -> str:
+    revision, message = version.first_revision or version.revision, version.message if with_message else ""
     if not revision:
         return "a revision older than the history"
     return f"revision {revision}" + (f" ({message[: releases.MESSAGE_CHARACTERS]})" if message else "")

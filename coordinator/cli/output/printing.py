@@ -5,7 +5,6 @@ Table columns are aligned with spaces. If stdout is a pipe, each row is one line
 the table. If stdout is a terminal, the table is fitted to the width of the window without breaking words.
 """
 
-import datetime as dt
 import itertools
 import sys
 import textwrap
@@ -18,6 +17,7 @@ import msgspec
 from coordinator import names
 from coordinator.cli import session
 from coordinator.host import durations
+from coordinator.support import wording
 
 GAP = "  "
 EMPTY = "-"
@@ -138,12 +138,7 @@ def format_since(span_s: float | None) -> str:
     return "" if span_s is None else f"for {durations.format_duration(span_s)}"
 
 
-def format_time(wall_s: float) -> str:
-    """Format a timestamp in UTC to the second. A value that is out of range is shown as a number."""
-    try:
-        return dt.datetime.fromtimestamp(wall_s, dt.UTC).strftime("%Y-%m-%d %H:%M:%SZ")
-    except (OverflowError, ValueError, OSError):
-        return str(wall_s)
+format_time = wording.format_time
 
 
 def format_size(size_bytes: int) -> str:

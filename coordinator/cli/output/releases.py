@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from coordinator.apitypes import stages
+import msgspec
+
+from coordinator.apitypes import base, stages
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.support import wording
@@ -15,6 +17,29 @@ MESSAGE_CHARACTERS = 40
 def app_option_text(applications: Sequence[str]) -> str:
     """Return the option that limits a command to the application of a release. A joint release has no such option."""
     return f" --app {applications[0]}" if len(applications) == 1 and applications[0] else ""
+
+
+def one_per_release(revisions: Sequence[base.RevisionView]) -> list[base.RevisionView]:
+    """Leave out the revisions that a staged release has had because other changes passed it. What remains is the
+    revision with which the release became active, or else its first one.
+    """
+    listed = [
+        msgspec.structs.replace(one, state="prepared") if one.continues_in else one
+        for one in revisions
+        if not (one.activated_as or (one.first_revision and one.state in {"prepared", "withdrawn"}))
+    ]
+    return listed or list(revisions[:1])  # a short page may have nothing else
+
+
+def number_of(revision: base.RevisionView) -> int:
+    """Return the number that names the release in a revision."""
+    return revision.first_revision or revision.version.revision
+
+
+def format_outcome(revision: base.RevisionView) -> str:
+    """Format the outcome of a revision. A change that has passed an undone release was not undone for that reason."""
+    is_foreign = revision.outcome_of and revision.outcome in {"aborted", "reverted"}
+    return f"revision {revision.outcome_of} {revision.outcome}" if is_foreign else revision.outcome
 
 
 def table(console: session.Session, releases: Sequence[stages.Release]) -> list[str]:

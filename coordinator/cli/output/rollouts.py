@@ -41,7 +41,7 @@ def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
     """
     took_ms = _took_ms(view) if took_s is None else took_s * 1000
     line = (
-        f"{view.state}: revision {view.version.revision}, {printing.count(view.sites, 'site')}, "
+        f"{view.state}: revision {view.first_revision or view.version.revision}, {printing.count(view.sites, 'site')}, "
         f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
         f"({format_counts(view)})"
     )
@@ -82,9 +82,9 @@ def _took_ms(view: base.RolloutView) -> float:
     return next(known, view.elapsed_s * 1000)
 
 
-def format_rollout_name(current: int, first: int) -> str:
+def format_rollout_name(current: int, first: int, *, wide: bool = False) -> str:
     """Name a rollout by its first revision, which stays the same if a later change moves the rollout to another."""
-    return f"revision {first} (now in revision {current})" if first else f"revision {current}"
+    return f"revision {first or current}" + (f" (now in revision {current})" if first and wide else "")
 
 
 def format_counts(view: base.RolloutView | base.NextRevision) -> str:

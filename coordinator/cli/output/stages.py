@@ -87,7 +87,7 @@ def _details(view: stages.StagesView) -> Iterator[str]:
     if view.state not in IN_PROGRESS or view.outcome:
         return
     if not view.rollout and view.migration is None:
-        yield f"all other servers run revision {view.base.revision}"
+        yield "the other servers do not run this change yet"
     if view.window:
         yield f"maintenance window: {view.window}, in the time zone of each site"
     if view.auto_revert:
@@ -105,7 +105,7 @@ def next_steps_hint(view: stages.StagesView) -> str:
         f" --revision {view.first_revision or view.version.revision}" if view.applications else ""
     )
     if view.outcome == "failed":
-        return f"see the causes with `tiercast status{own}`, or restore the previous revision with `tiercast rollout abort{which}`"
+        return f"see the causes with `tiercast status{own}`, or undo the change with `tiercast rollout abort{which}`"
     if view.hint or view.state not in {"stopped", "paused"}:
         return view.hint
     action = "retry" if view.state == "stopped" else "resume"

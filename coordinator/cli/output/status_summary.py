@@ -45,7 +45,7 @@ def overall_state(view: base.StatusView) -> tuple[str, str]:
     counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
     has_failed = active.state == "failed" or has_failed_server(view)
     if staged is not None and staged.asked:
-        assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}"
+        assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.first_revision or staged.version.revision}"
         return "failed" if active.state == "failed" else f"rollout {staged.state}", f"{counts}; {assigned}"
     if has_failed:
         return "failed", counts
@@ -143,7 +143,9 @@ def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
 
 
 def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Blocking:
-    reason = f"revision {following.version.revision}{one.reason and f': {one.reason}'}"
+    reason = (
+        f"revision {following.first_revision or following.version.revision}{one.reason and f': {one.reason}'}"
+    )
     return msgspec.structs.replace(one, reason=reason)
 
 
@@ -174,7 +176,7 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
         first = view.next_revision.first_revision if view.next_revision else 0
-        yield f"staged rollout of {rollouts.format_rollout_name(view.staged, first)}{_format_stage_progress(view.next_revision)}{hint}"
+        yield f"staged rollout of {rollouts.format_rollout_name(view.staged, first, wide=every)}{_format_stage_progress(view.next_revision)}{hint}"
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:

@@ -9,8 +9,8 @@ from coordinator.apitypes import base, kv, views
 from coordinator.config import model
 from coordinator.config import schema as document_schema
 from coordinator.mic.config import document_source, kept_source, revision_changes, section_history
-from coordinator.mic.request import context, idempotency, long_poll, rollout, tracks
-from coordinator.mic.state import chunks, keys, records
+from coordinator.mic.request import context, idempotency, long_poll, release_names, rollout, tracks
+from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.support import name_lists
@@ -180,6 +180,7 @@ async def _server_history(
 
 def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:
     version = names.Version(record.generation, record.revision)
+    staged = _renumbered_rollout(ctx, version)
     return base.RevisionView(
         version=version,
         state=_state(ctx, version),
@@ -188,17 +189,24 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         author=record.author,
         message=record.message,
         issued=record.issued,
-        outcome=rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
+        outcome=staged.state
+        if staged
+        else rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
         parent=rollout.previous_revision(ctx, record.revision),
         applications=_applications(ctx, record.revision),
-        continues_in=_continuing_rollout_revision(ctx, version),
+        continues_in=staged.version.revision if staged else 0,
+        first_revision=release_names.first_revision(ctx, record.revision),
+        activated_as=release_names.activated_as(ctx, record.revision),
+        outcome_of=max(
+            (one.outcome_of for one in ctx.state.rollouts.values() if one.version == version), default=0
+        ),
     )
 
 
-def _continuing_rollout_revision(ctx: context.RequestContext, version: names.Version) -> int:
-    """Return the revision under which the staged rollout of an earlier revision is still in progress, or 0."""
+def _renumbered_rollout(ctx: context.RequestContext, version: names.Version) -> rollout_record.Record | None:
+    """Return the staged rollout that began with a revision, if it is still in progress under a later one."""
     staged = (one for one in ctx.root.state.rollouts_in_progress if one.is_staged and not one.activated)
-    return next((one.version.revision for one in staged if one.first_version == version != one.version), 0)
+    return next((one for one in staged if one.first_version == version != one.version), None)
 
 
 def _applications(ctx: context.RequestContext, revision: int) -> tuple[str, ...]:

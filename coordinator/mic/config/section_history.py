@@ -6,7 +6,7 @@ from coordinator import errors
 from coordinator.config import application_parts, applications
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import kept_source, plan
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
 
 
@@ -64,6 +64,6 @@ async def _check_last_release(ctx: context.RequestContext, application: str) -> 
             and not entry.keeps_versions
         ):
             raise errors.RefusedError(
-                f"revision {revision} has changed {application} outside its section, so --app cannot undo it",
+                f"revision {release_names.name_of(ctx, revision)} has changed {application} outside its section, so --app cannot undo it",
                 hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
             )

@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.config import applications, release_labels
 from coordinator.config.changes import diff, renames, transition, undone
 from coordinator.mic.config import document_source, kept_source, plan, section_history
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.support import wording
 
@@ -177,9 +177,10 @@ def _build_warning(
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.format_path, places), NAMED)
-    subject = f"the change of revision {number} by {record.author}{suffix}"
+    name = release_names.name_of(ctx, number)
+    subject = f"the change of revision {name} by {record.author}{suffix}"
     if (
         record.author == context.COORDINATOR
     ):  # its message is a failure's cause, or describes a migration's step
-        subject = f"the automatic change of revision {number}"
+        subject = f"the automatic change of revision {name}"
     return transition.RuleWarning(RULE, f"{subject} would be undone: {listed}")

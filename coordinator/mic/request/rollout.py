@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.config import findings
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import convergence
 
@@ -23,14 +23,24 @@ _REVISION = re.compile(r"r?([1-9][0-9]{0,17})", re.ASCII)
 
 
 def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
-    """Return the rollout named by an id, by a revision (`42` or `r42`) or by `active`. Raises `NotFoundError` if
+    """Return the rollout named by an id, by a revision (`42` or `r42`) or by `active`. The first revision of a
+    release stands for the one with which the release became active. Raises `NotFoundError` if
     no such rollout is stored.
     """
     known = ctx.state.rollouts
     entry = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)
     if entry is None and revision is not None:
-        entry = _of_revision(ctx, int(revision[1]))
+        number = int(revision[1])
+        if any(
+            one.staged and one.staged.first_version.revision == number
+            for one in ctx.root.state.tracks.values()
+        ):
+            raise errors.NotFoundError(
+                f"revision {number} is not active yet, because it is being rolled out in stages",
+                hint="run `tiercast rollout` to see its progress",
+            )
+        entry = _of_revision(ctx, release_names.activated_as(ctx, number) or number)
     if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",

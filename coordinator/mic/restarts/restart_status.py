@@ -1,13 +1,13 @@
 """Explains when servers will restart, for `status` and bundles."""
 
-import datetime as dt
+import re
 from collections.abc import Collection, Iterable
 
 import msgspec
 
 from coordinator import names
 from coordinator.config import maintenance_windows, rollout_settings
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.restarts import pending
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects, restarts
@@ -23,6 +23,19 @@ def describe_for_server(ctx: context.RequestContext, server: names.ServerId) -> 
     return describe_for_site(ctx, (server,))
 
 
+def with_release_name(ctx: context.RequestContext, server: names.ServerId, reason: str) -> str:
+    """Rewrite a server's own account of a wait, so that it names the awaited release instead of a later revision."""
+    ack = ctx.convergence.facts[server].ack
+    if ack is None or not (awaited := restarts.awaited_revision(ack)):
+        return reason
+    name = _name_of_awaited(ctx, pending.restart_of(ctx, server), awaited)
+    return reason if name == awaited else re.sub(rf"\brevision {awaited}\b", f"revision {name}", reason)
+
+
+def _name_of_awaited(ctx: context.RequestContext, restart: pending.Restart | None, revision: int) -> int:
+    return release_names.name_of_awaited(ctx, revision, restart.changes if restart else ())
+
+
 def describe_for_site(
     ctx: context.RequestContext, servers: Iterable[names.ServerId], *, is_delivered: bool = False
 ) -> str:
@@ -32,7 +45,8 @@ def describe_for_site(
     targets, by_text = ctx.convergence.targets, dict[str, list[str]]()
     for server in servers if pending.has_pending_restarts(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
-            text = f"will start revision {restart.revision}{_describe_timing(ctx, restart, server)}"
+            name = _name_of_awaited(ctx, restart, restart.revision)
+            text = f"will start revision {name}{_describe_timing(ctx, restart, server)}"
             if not (is_delivered or ctx.convergence.facts[server].links):
                 text = _describe_undelivered(ctx, server, restart) or text
             by_text.setdefault(text, []).append(targets[server].name)
@@ -52,15 +66,15 @@ def _describe_undelivered(
         0 if ack is None else restarts.awaited_revision(ack),
         _describe_timing(ctx, restart, server),
     )
+    name, known = (_name_of_awaited(ctx, restart, revision) for revision in (restart.revision, awaited))
     if ack is None or awaited != restart.revision:
-        text = (
-            f"had not received revision {restart.revision} when last seen; once it arrives, it starts{when}"
-        )
-        return text + (f"; until then, the waiting revision {awaited} keeps its schedule" if awaited else "")
+        missing = "the latest revision" if known == name else f"revision {name}"
+        text = f"had not received {missing} when last seen; once it arrives, it starts{when}"
+        return text + (f"; until then, the waiting revision {known} keeps its schedule" if awaited else "")
     is_frozen = restarts.Reason.FREEZE in _delay_reasons(ctx, restart, server)
     is_opened = ack.code == messages.WINDOW_CLOSED and not restart.conditions.period
     if is_opened or is_frozen != (restarts.wait_reason(ack) is restarts.Reason.FREEZE):
-        return f"keeps its earlier schedule until it reconnects, and will then start revision {awaited}{when}"
+        return f"keeps its earlier schedule until it reconnects, and will then start revision {name}{when}"
     return ""
 
 
@@ -68,7 +82,7 @@ def _describe_timing(ctx: context.RequestContext, restart: pending.Restart, serv
     owed, situation = restart.conditions, _situation(ctx, restart, server)
     text = ""
     if until := situation.frozen_until:
-        text += f" after the freeze (until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d %H:%M:%SZ})"
+        text += f" after the freeze (until {wording.format_time(until)})"
     if owed.period:
         text += f" {maintenance_windows.Window.parse(owed.period)}"
         text += "" if situation.zone == rollout_settings.UTC else f" ({situation.zone})"

@@ -294,7 +294,7 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         return
     if proposal.is_unchanged and record.confirmation.until:
         deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
-        yield f"revision {record.version.revision} is reverted at {deadline:%H:%M:%S} UTC unless you run `tiercast confirm`"
+        yield f"revision {record.version.revision} is reverted at {wording.format_time(deadline.timestamp())} unless you run `tiercast confirm`"
     elif record.policy.window:
         yield "the --confirm timer keeps running while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:

@@ -133,7 +133,7 @@ def _no_such_release_error(
         if selection.matches_revision(one, request.revision) and not one.is_replaced:
             return _nothing_to_do_error(ctx, one, request.action)
     return errors.ConflictError(
-        f"the current rollout is for revision {record.version.revision}, not {request.revision}",
+        f"the current rollout is for revision {record.first_version.revision}, not {request.revision}",
         hint=_SHOW_ROLLOUT,
     )
 
@@ -290,17 +290,17 @@ async def _perform_action(
 def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
     if views.is_unfinished(ctx, record):
         return errors.ConflictError(
-            f"revision {record.version.revision} was released to all servers together, so there is nothing to {action}",
+            f"revision {record.first_version.revision} was released to all servers together, so there is nothing to {action}",
             hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort`",
         )
     possible = [
         f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states
     ]
     return errors.ConflictError(
-        f"the rollout of revision {record.version.revision} is {record.state}, so there is nothing to {action}",
+        f"the rollout of revision {record.first_version.revision} is {record.state}, so there is nothing to {action}",
         hint=f"run {' or '.join(possible)}"
         if possible
-        else "run `tiercast status` to see the servers, or `tiercast rollback` to restore an earlier revision",
+        else "run `tiercast status` to see the servers, or `tiercast rollback` to undo the release",
     )
 
 

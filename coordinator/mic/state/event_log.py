@@ -52,6 +52,8 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The applications that each recent revision has changed."""
     server_applications: Mapping[names.ServerId, tuple[str, ...]] = {}
     """For each server that has not converged, the applications that its state affects."""
+    first_revision: int = 0
+    """The revision with which the active revision's release began, if that is another one."""
 
     def applications_since(self, earlier: names.Version) -> tuple[str, ...]:
         """Return the applications that have changed since an earlier version. One event stands for all revisions
@@ -128,7 +130,7 @@ def _events_between_snapshots(
     if now.version != before.version:
         yield views.Event(
             "", "revision", now.wall, now.version, rollout=now.rollout, author=now.author, message=now.message,
-            applications=now.applications_since(before.version),
+            applications=now.applications_since(before.version), first_revision=now.first_revision,
         )  # fmt: skip
     yield from _server_events(before, now, reasons)
     if (now.rollout, now.state, now.numbers) != (before.rollout, before.state, before.numbers):
@@ -137,6 +139,7 @@ def _events_between_snapshots(
         yield views.Event(
             "", "rollout", now.wall, now.version, before=previous_state, now=now.state, rollout=now.rollout,
             ready=ready, reachable=reachable, asked=targeted, applications=now.applications,
+            first_revision=now.first_revision,
         )  # fmt: skip
 
 

@@ -4,7 +4,6 @@ cover. This module does no I/O.
 A hold expires at its end time, whether or not its record has been removed.
 """
 
-import datetime as dt
 from collections.abc import Container, Iterable, Mapping
 
 import msgspec
@@ -13,6 +12,7 @@ from coordinator import names
 from coordinator.mic.state import records
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import objects
+from coordinator.support import wording
 
 MAINTENANCE, FREEZE = "maintenance", "freeze"
 
@@ -72,4 +72,4 @@ def maintenance_of(
 def format_hold(one: records.Hold) -> str:
     """Describe a maintenance period or freeze, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
     suffix = f": {one.message}" if one.message else ""
-    return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{suffix}"
+    return f"until {wording.format_time(one.until)} by {one.author}{suffix}"

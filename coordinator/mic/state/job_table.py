@@ -4,7 +4,6 @@ This module does no I/O. Events are derived by comparing each report with the pr
 produces at most one event, even if the leader changes.
 """
 
-import datetime as dt
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
@@ -14,7 +13,7 @@ from coordinator.apitypes import jobs as api
 from coordinator.config import expansion, references
 from coordinator.domains import requesters
 from coordinator.mic.state import job_history
-from coordinator.support import job_messages
+from coordinator.support import job_messages, wording
 
 REPORTS = b"/private/jobs/reports/"
 QUEUE = b"/private/jobs/queue/"
@@ -183,5 +182,5 @@ def describe(role: str, run: job_messages.Run) -> str:
     """Return the text of the event for a job run. The text includes the run's start time, because the result may
     reach the coordinator days later.
     """
-    started = f"{dt.datetime.fromtimestamp(run.started, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
+    started = wording.format_time(run.started)
     return f"job {role}, started {started}" + (f": {run.detail}" if run.detail else "")

@@ -123,7 +123,7 @@ class Log:
             new_events.append(
                 records.Event(
                     now.wall, "revision", now.version, author=now.author, message=now.message, changed=changed,
-                    applications=now.applications_since(self._revision),
+                    applications=now.applications_since(self._revision), first_revision=now.first_revision,
                 )
             )  # fmt: skip
         new_events += self._server_events(now, reasons)
@@ -133,7 +133,7 @@ class Log:
             new_events.append(
                 records.Event(
                     now.wall, "rollout", now.version, before=before, now=now.state, reason=summary,
-                    applications=now.applications,
+                    applications=now.applications, first_revision=now.first_revision,
                 )
             )  # fmt: skip
         return tuple(new_events)

@@ -60,6 +60,10 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """Whether the revision has at most added or removed servers with their roles, or has changed no role at all."""
     is_refresh: bool = False
     """Whether the revision only replaces outdated worker processes, which a rollback cannot undo."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
+    outcome_of: int = 0
+    """If this revision has passed a rollout, and `overtaken` is the outcome of that rollout, its first revision."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):
@@ -278,6 +282,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     """The id of the trace in which the revision was applied."""
     applications: tuple[str, ...] = ()
     """The applications that the event concerns, or nothing if it concerns the whole system."""
+    first_revision: int = 0
+    """The revision with which the release began, if other changes have since given the release this revision."""
 
 
 class Trace(msgspec.Struct, frozen=True, array_like=True):

@@ -16,7 +16,7 @@ from coordinator.config import applications
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
-from coordinator.mic.request import context, long_poll, program_output, rollout
+from coordinator.mic.request import context, long_poll, program_output, release_names, rollout
 from coordinator.mic.state import event_log
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
@@ -80,6 +80,7 @@ def take_snapshot(
         "" if now is None else str(now.state),
         (0, 0, 0) if now is None else (now.ready, now.reachable, now.asked),
         servers,
+        first_revision=release_names.first_revision(ctx, current.version.revision),
     )
     if current.document.applications:
         snapshot = msgspec.structs.replace(

@@ -113,6 +113,7 @@ def _with_summary(event: records.Event, changed: str) -> records.Event:
         changed=changed,
         trace=event.trace,
         applications=event.applications,
+        first_revision=event.first_revision,
     )
 
 
@@ -121,4 +122,5 @@ def _view(number: int, event: records.Event) -> views.Event:
         str(number), event.kind, event.wall, event.version, site=event.site, server=event.server,
         before=event.before, now=event.now, reason=event.reason, author=event.author, message=event.message,
         changed=event.changed, trace=event.trace, applications=event.applications,
+        first_revision=event.first_revision,
     )  # fmt: skip

@@ -109,6 +109,7 @@ def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.Rol
         absent=absent,
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
+        first_revision=now.first_revision,
         scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
         interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),
@@ -221,7 +222,9 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         owes = "; ".join(filter(None, notes))
     else:
         owes = restart_status.describe_for_server(ctx, server)
-    return "; ".join(filter(None, (observed.reason(server), owes)))
+    return "; ".join(
+        filter(None, (restart_status.with_release_name(ctx, server, observed.reason(server)), owes))
+    )
 
 
 def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:

@@ -66,7 +66,7 @@ def restore(
     manifest, stored, missing = _read_and_verify_archive(request, say)
     created = dt.datetime.fromtimestamp(manifest.created, dt.UTC)
     show(
-        f"archive   server {manifest.server}, revision {manifest.version.revision}, {created:%Y-%m-%d %H:%M:%S} UTC"
+        f"archive   server {manifest.server}, revision {manifest.version.revision}, {wording.format_time(created.timestamp())}"
     )
     if missing:
         show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")

@@ -18,7 +18,7 @@ from coordinator.cli import (
     sources,
 )
 from coordinator.cli.commands.configuration import change, in_steps, plan, prepared, review, rollout_options
-from coordinator.cli.output import printing
+from coordinator.cli.output import printing, releases
 from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import revision_number
@@ -158,7 +158,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     review.require_terminal_or_yes(console, choice)
     client = console.client()
     application = rollout.get("application", "")
-    active, before = _find_rollback_target(console, client, to, application)
+    active, before, name = _find_rollback_target(console, client, to, application)
     plan_command = (
         plan.full_plan_command((str(before),), application)
         if application
@@ -177,7 +177,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "to": before,
         "if_revision": choice.if_revision or active.version.revision,
         "if_generation": 0 if choice.if_revision else active.version.generation,
-        "message": choice.message or f"rollback {application and f'of {application} '}to revision {before}",
+        "message": choice.message or f"rollback {application and f'of {application} '}to revision {name}",
         "dry_run": choice.dry_run,
         "allow_removals": choice.removal_limit,
     }
@@ -190,9 +190,9 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
 
 def _find_rollback_target(
     console: session.Session, client: api_client.Client, to: int | None, application: str = ""
-) -> tuple[base.RevisionView, int]:
-    """Return the active revision and the number of the revision to roll back to. The rollback request names its
-    target by that number, so that repeating the request does not roll back twice.
+) -> tuple[base.RevisionView, int, int]:
+    """Return the active revision, the number of the revision to roll back to, and the number of its release. The
+    rollback request names its target by the revision, so that repeating the request does not roll back twice.
     """
     path = f"{api_client.CFG}/revisions?limit=50"
     answer = client.call(api_client.Ask(path=path)).as_(base.HistoryView)
@@ -217,7 +217,8 @@ def _find_rollback_target(
     earlier = (one for one in answer.revisions if one.version <= active.version)
     target = _describe_target(answer.revisions, next(earlier, active), before, chosen=to is None)
     console.message(f"rolling back {application and f'{application} '}to {target}")
-    return active, before
+    restored = (one for one in answer.revisions if one.version.revision == before)
+    return active, before, next(map(releases.number_of, restored), before)
 
 
 def _describe_target(
@@ -225,7 +226,8 @@ def _describe_target(
 ) -> str:
     """Describe the revision to roll back to, the result of its rollout, and the revisions that are skipped."""
     outcomes = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
-    line = f"revision {before} ({outcomes.get(before, 'unknown')})"
+    numbers = {one.version.revision: releases.number_of(one) for one in releases.one_per_release(revisions)}
+    line = f"revision {numbers.get(before, before)} ({outcomes.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
     same = {
         revision.version.revision: "the same document"
@@ -233,6 +235,8 @@ def _describe_target(
         if revision.digest == active.digest
     }
     skipped = [
-        f"{n} ({reason})" for n, reason in (outcomes | same).items() if before < n < active.version.revision
+        f"{numbers[n]} ({reason})"
+        for n, reason in (outcomes | same).items()
+        if n in numbers and before < n < active.version.revision
     ]
     return f"{line}; skipped: {', '.join(skipped)}" if chosen and skipped else line

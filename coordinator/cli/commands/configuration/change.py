@@ -64,6 +64,12 @@ def _has_explicit_timeout() -> bool:
     )
 
 
+def _release_name(applied: base.Applied) -> str:
+    """Name the release that a change has started or joined."""
+    renumbered = {} if applied.forecast is None else applied.forecast.first_revisions
+    return f"revision {renumbered.get(applied.version.revision, applied.version.revision)}"
+
+
 class ChangeSubmitter:
     """Sends one change and waits for its rollout."""
 
@@ -194,7 +200,6 @@ class ChangeSubmitter:
                 self._choice, timeout=max(1.0, deadline - clock.monotonic())
             )
             self._began = None
-            self._console.message(f"{wording.listing(part.applications)}:")
             codes.add(self._wait_for_change(answer, part))
             if exits.Exit.INTERRUPTED in codes:
                 break
@@ -207,6 +212,15 @@ class ChangeSubmitter:
         code.
         """
         self._applications = applied.applications
+        try:
+            return self._wait_by_kind(answer, applied)
+        except errors.TiercastError:
+            if not applied.unchanged:  # the error alone would suggest that nothing has changed
+                command = f"tiercast rollout{releases.app_option_text(applied.applications)}"
+                self._console.message(f"{_release_name(applied)} was accepted; follow it with `{command}`")
+            raise
+
+    def _wait_by_kind(self, answer: api_client.Answer, applied: base.Applied) -> int:
         if applied.migration and not self._choice.dry_run:
             return self._wait_for_migration(answer, applied)
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):
@@ -215,7 +229,6 @@ class ChangeSubmitter:
             return self._report_unchanged(answer, applied)
         if self._choice.dry_run:
             return self._report_without_waiting(answer, "dry run: nothing was changed")
-        self._console.message(f"revision {applied.version.revision} is active; rollout {applied.rollout}")
         if self._choice.level is rollout_wait.Level.NONE:
             return self._report_without_waiting(answer, f"started: rollout {applied.rollout}")
         return self._wait_for_rollout(answer, applied)
@@ -260,11 +273,9 @@ class ChangeSubmitter:
         """
         revision, choice, clock = applied.version.revision, self._choice, self._console.clock
         kind = "staged rollout" if applied.staged else "rollout"
-        action = "joined the" if applied.unchanged else "started a"
-        command = f"tiercast rollout{releases.app_option_text(applied.applications)}"
-        self._console.message(f"{action} {kind} of revision {revision}; follow it with `{command}`")
+        name = _release_name(applied)
         if choice.level is rollout_wait.Level.NONE or choice.dry_run:
-            return self._report_without_waiting(answer, f"started: {kind} of revision {revision}")
+            return self._report_without_waiting(answer, f"started: {kind} of {name}")
         self._began = clock.monotonic()
         deadline = self._began + choice.timeout
         waiter = stages_wait.Waiter(
@@ -280,9 +291,9 @@ class ChangeSubmitter:
             self._print(answer.body, b"null", replaced.message)  # the other releases still have their results
             return exits.Exit.SUPERSEDED
         if not rollout:
-            scheduled = f"scheduled: revision {revision}; its rollout continues in the maintenance windows"
+            scheduled = f"scheduled: {name}; its rollout continues in the maintenance windows"
             state = "was aborted" if waiter.is_aborted else "is not complete"
-            incomplete = f"the rollout of revision {revision} {state}"
+            incomplete = f"the rollout of {name} {state}"
             self._print(answer.body, b"null", scheduled if code is exits.Exit.OK else incomplete)
             if waiter.sentence:
                 self._console.message(waiter.sentence)
@@ -298,7 +309,7 @@ class ChangeSubmitter:
         """Handle an apply that changed nothing, because the active revision already has the submitted document.
         Report the state of that revision, and return the exit code.
         """
-        line = f"unchanged: revision {applied.version.revision} already has this document"
+        line = f"unchanged: {_release_name(applied)} already has this document"
         waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
         if self._choice.dry_run or not waits or not applied.rollout:
             return self._report_without_waiting(answer, line)
@@ -377,6 +388,7 @@ class ChangeSubmitter:
             leaves_waiting=self._leaves_waiting and not applied.unchanged,
             for_interrupted=not applied.unchanged,
             for_change=not applied.unchanged,
+            is_quiet=True,
         )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (

@@ -25,7 +25,7 @@ def print_history(
         whole["differences"] = msgspec.Raw(msgspec.json.encode([msgspec.Raw(entry.body) for entry in result]))
         console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "")
         return exits.Exit.OK
-    for number, item in enumerate(_with_parents(view.revisions)):
+    for number, item in enumerate(releases.one_per_release(_with_parents(view.revisions))):
         if number:
             console.say("")
         _print_revision(console, client, item)
@@ -55,10 +55,14 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
 def _print_revision(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
     revision, state = view.version.revision, console.coloured(view.state)
     details = ", ".join(
-        part for part in (view.outcome, printing.format_time(view.issued), f"by {view.author}") if part
+        part
+        for part in (releases.format_outcome(view), printing.format_time(view.issued), f"by {view.author}")
+        if part
     )
     message = f": {view.message}" if view.message else ""
-    console.say_coloured([f"revision {revision}  {state}, {session.clean(details + message)}"])
+    console.say_coloured(
+        [f"revision {releases.number_of(view)}  {state}, {session.clean(details + message)}"]
+    )
     if not view.parent:
         console.say("the previous revision is no longer kept" if revision > 1 else "the first revision")
         return

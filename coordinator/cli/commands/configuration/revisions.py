@@ -4,7 +4,7 @@ import urllib.parse
 
 import click
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands.configuration import history_diff
@@ -12,6 +12,7 @@ from coordinator.cli.output import printing, releases
 from coordinator.client import api_client, waiting
 from coordinator.config import notation
 from coordinator.host import revision_number
+from coordinator.support import wording
 
 
 @click.command()
@@ -73,11 +74,19 @@ def history(  # noqa: PLR0913 one argument for each option
         console.say("\n".join(str(item.version.revision) for item in view.revisions))
     else:
         named = any(one.applications for one in view.revisions)
-        rows = [_revision_row(item, wide=form == "wide", named=named) for item in view.revisions]
+        listed = view.revisions if form == "wide" else releases.one_per_release(view.revisions)
+        rows = [_revision_row(item, wide=form == "wide", named=named) for item in listed]
         more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
         changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
         console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
+        if form != "wide" and (
+            renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]
+        ):
+            console.message(
+                f"other changes have passed {wording.listing(renumbered)}; "
+                "`-o wide` lists the revision to use with `show`, `diff` and `rollback --to`"
+            )
         if view.next:
             console.message(
                 f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}"
@@ -117,8 +126,17 @@ def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) ->
     more += (one.digest, printing.format_size(one.size_bytes)) if wide else ()
     issued = printing.format_time(one.issued)
     changed = (one.changed,) if one.changed else ()
-    outcome = f"continues in r{one.continues_in}" if one.continues_in else one.outcome
-    return (str(one.version), one.state, outcome, issued, one.author, *more, one.message, *changed)
+    version = one.version if wide else names.Version(one.version.generation, releases.number_of(one))
+    outcome = _format_exact_outcome(one) if wide else releases.format_outcome(one)
+    return (str(version), one.state, outcome, issued, one.author, *more, one.message, *changed)
+
+
+def _format_exact_outcome(revision: base.RevisionView) -> str:
+    """Format the outcome of a revision together with the other revisions of its release."""
+    if later := revision.continues_in or revision.activated_as:
+        return f"continues in r{later}"
+    origin = f", began as r{revision.first_revision}" if revision.first_revision else ""
+    return releases.format_outcome(revision) + origin
 
 
 @click.command(epilog=options.examples("tiercast show active --document > system.yaml", "tiercast show 41"))
@@ -172,7 +190,7 @@ def _format_revision(console: session.Session, revision: base.RevisionView) -> l
     facts = {
         "digest": revision.digest,
         "size": printing.format_size(revision.size_bytes),
-        "outcome": revision.outcome or "-",
+        "outcome": _format_exact_outcome(revision) or "-",
         "issued": printing.format_time(revision.issued),
         "author": revision.author,
         "message": revision.message or "-",

@@ -208,7 +208,7 @@ async def commit_decision(
     `operator` is that user. The caller must hold `write_lock`.
     """
     txn = transaction.Transaction(ctx, operator)
-    txn.detail = f"revision {record.version.revision}: skipped a wait"
+    txn.detail = f"revision {record.first_version.revision}: skipped a wait"
     try:
         txn.save(await _apply_decision(txn, record, decision, observed))
         await txn.for_whole_system()
@@ -261,7 +261,7 @@ async def _apply_decision(
             pass  # `Finish`: saving a complete record ends it
     if record.state is not state_before and record.reason:
         txn.caller = txn.caller or context.Caller(AUTHOR, "", base.Verb.STEER, "")
-        txn.detail = f"revision {record.version.revision}, {record.state}: {record.reason}"
+        txn.detail = f"revision {record.first_version.revision}, {record.state}: {record.reason}"
         txn.add_event(record, record.state, record.reason)
     return record
 

@@ -452,18 +452,21 @@ class Transaction:
                 state=convergence.RolloutState.ABORTED,
                 applications=record.applications,
                 is_step=bool(record.applications and record.earlier_revisions),
+                first_revision=record.first_revision,
             )
+        elif not (record.activated or record.first_revision):  # its own revision may carry other releases too
+            entry = msgspec.structs.replace(entry, first_revision=0)
         # The revisions from before an urgent change that passed the rollout contain the rollout's change too.
         # A release of one application stays in the revisions of the others, but it is not their outcome.
         passed = range(record.activated_as or record.version.revision, record.version.revision)
         earlier = [item for item in self.state.rollouts.values() if item.version.revision in passed]
-        if (
-            record.applications and not record.activated
-        ):  # the history shows the revision that the user has applied
+        if not record.activated:  # the history shows the revision that the user has applied
             earlier = [item for item in self.state.rollouts.values() if item.version == record.first_version]
         for item in (*earlier, entry):
             if tracks.affects_applications(item, record.applications):
-                self.add_to_history(msgspec.structs.replace(item, overtaken=outcome))
+                has_passed = record.activated and item.version.revision != record.own_revision
+                outcome_of = record.first_version.revision if has_passed else 0
+                self.add_to_history(msgspec.structs.replace(item, overtaken=outcome, outcome_of=outcome_of))
 
     def _supersede_active(self, applications: tuple[str, ...]) -> None:
         """Record the final outcome of the revision that was active until now, or of the last one of each of the
@@ -492,12 +495,24 @@ class Transaction:
         if entry.digest not in {migration.goal, migration.before}:
             self.add_to_history(msgspec.structs.replace(entry, is_step=True))
 
+    def _note_first_revision(self, record: rollout_record.Record) -> None:
+        """Note in the history if a release has become active with another revision than its first."""
+        entry = self.state.rollouts.get(record.rollout)
+        if (
+            record.activated
+            and not record.activated_as
+            and entry
+            and entry.version == record.version != record.first_version
+        ):
+            self.add_to_history(msgspec.structs.replace(entry, first_revision=record.first_revision))
+
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""
         if documents is not None:
             record = documents.update_record(record)
         if record.in_progress:
             self._mark_intermediate_revision(record)
+        self._note_first_revision(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
         latest = self.state.latest_rollout
@@ -536,6 +551,7 @@ class Transaction:
                 changed=changed,
                 trace=trace.trace if trace is not None and changed else "",
                 applications=record.applications,
+                first_revision=record.first_revision,
             )
         )
 

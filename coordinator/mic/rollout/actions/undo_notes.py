@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator.apitypes import forecast
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
@@ -64,6 +64,12 @@ def add_rollback_note(
             one.version.revision for one in entries if len(one.applications) == 1 or not one.keeps_versions
         }
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
+    if active := release_names.activated_as(ctx, restored):
+        predicted = _with_note(
+            predicted,
+            f"revision {restored} itself was never active, and lacks the changes that passed its rollout; "
+            f"to restore the release as it became active, use --to {active}",
+        )
     return _with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
 
 
@@ -81,7 +87,9 @@ def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
     records = (ctx.state.records[number] for number in revisions)
-    return wording.listing(_describe(one.revision, one.author, one.message) for one in records)
+    return wording.listing(
+        _describe(release_names.name_of(ctx, one.revision), one.author, one.message) for one in records
+    )
 
 
 def _describe(revision: int, author: str, message: str) -> str:

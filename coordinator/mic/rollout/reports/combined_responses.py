@@ -65,6 +65,7 @@ def combine_forecasts(found: Sequence[forecast.Forecast | None]) -> forecast.For
         early=max(early, key=lambda one: one.servers, default=None),
         messages={number: text for one in known for number, text in one.messages.items()},
         left_out=sum(one.left_out for one in known),
+        first_revisions={number: first for one in known for number, first in one.first_revisions.items()},
         postponed_fixes=tuple(sorted({site for one in known for site in one.postponed_fixes})),
         applications=tuple(sorted(last)),
     )

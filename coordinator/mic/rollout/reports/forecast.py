@@ -14,7 +14,7 @@ from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, topology
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import document_source, plan
-from coordinator.mic.request import context, health, tracks
+from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
 from coordinator.mic.rollout.actions import engine, transaction
@@ -93,6 +93,11 @@ async def _forecast(
         notes=tuple(forecast_notes.for_restarts(ctx, after, found, proposal)),
         early=_early_start_summary(found, proposal),
         messages={one.revision: one.message for one in records if one.message},
+        first_revisions={
+            number: first
+            for number in sorted({revision, *waiting})
+            if (first := release_names.first_revision(ctx, number))
+        },
         left_out=left_out,
         postponed_fixes=()
         if after.content.target is None

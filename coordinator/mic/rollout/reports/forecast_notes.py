@@ -145,10 +145,7 @@ def _postponing_program_notes(
 def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
-        yield (
-            f"the staged rollout of revision {running.first_version.revision} continues as revision "
-            f"{record.version.revision}, and includes this change"
-        )
+        yield f"the staged rollout of revision {running.first_version.revision} continues, and includes this change"
     elif proposal.migration_steps and policy.stages:
         yield "each step is rolled out in stages if its changes allow that"
     elif (

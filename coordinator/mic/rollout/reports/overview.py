@@ -21,7 +21,7 @@ from coordinator.config import (
     rollout_settings,
 )
 from coordinator.mic.artifacts import usage
-from coordinator.mic.request import context, health, tracks
+from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout.reports import release_views, running_versions
 from coordinator.propagation import role_states
@@ -218,7 +218,13 @@ async def _version(ctx: context.RequestContext, application: str, revision: int)
             del known[digest]
         known[record.digest] = _artifact_names(document)
     artifacts = known.get(record.digest, {}).get(application, ())
-    return api.Version(revision=revision, author=record.author, message=record.message, artifacts=artifacts)
+    return api.Version(
+        revision=revision,
+        author=record.author,
+        message=record.message,
+        artifacts=artifacts,
+        first_revision=release_names.first_revision(ctx, revision),
+    )
 
 
 def _artifact_names(document: model.Document) -> Mapping[str, tuple[str, ...]]:

@@ -56,6 +56,19 @@ def test_the_closing_line_and_the_exit_code_say_how_it_ended(
     assert done.exit == code
 
 
+def test_without_a_terminal_only_a_long_wait_prints_progress(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = [RUNNING, fake_mic.rollout()]
+    assert "servers ready" not in applied(cli).stderr
+    cli.system.answers[ROLLOUT] = RUNNING
+    assert applied(cli, "--timeout", "3m").stderr.count("running: 4/6 servers ready; waiting for n2") == 1
+
+
+def test_an_error_during_the_wait_says_that_the_change_was_accepted(cli: terminal.Terminal) -> None:
+    cli.system.answers[ROLLOUT] = base.Problem("not_found", "there is no rollout ro-7")
+    done = applied(cli)
+    assert (done.exit, "revision 42 was accepted" in done.stderr) == (1, True)
+
+
 def test_a_lost_connection_is_no_verdict(cli: terminal.Terminal) -> None:
     cli.system.answers[ROLLOUT] = [RUNNING, LOST, NO_MIC, LOST, fake_mic.rollout()]
     done = applied(cli)

@@ -95,7 +95,7 @@ async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chai
     await chain.change(document("v2"), 10, stages=("site:d", "rest"), stage_s=1.0, auto_revert=True, **NIGHT)
     await chain.change(document("v2", change=with_shops(a="fix")), 20, urgent=True)
     text = (await plan(chain, document("v2", change=with_shops(a="fix", b="fix")), urgent=True))["text"]
-    assert "the staged rollout of revision 3 continues as revision 7, and includes this change" in text
+    assert "the staged rollout of revision 3 continues, and includes this change" in text
     assert "if a server fails before it has been healthy for 1.0 s, revision 3 is reverted" in text
 
 
@@ -252,7 +252,7 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
     def group(number, cause):
         server = forecast.Server(f"b{number}a", f"b{number}", (forecast.Program("shop", "restart"),))
         return forecast.Restarts(
-            cause=cause, when="window", local_time=f"Mon 2027-01-04 01:{number % 60:02} UTC",
+            cause=cause, when="window", at=1_799_024_400 + number % 60 * 60, local_time=f"Mon 2027-01-04 01:{number % 60:02} UTC",
             sites=(server.site,), server_count=1, program_count=1, servers=(server,),
         )  # fmt: skip
 
@@ -265,4 +265,4 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
         .strip()
         .splitlines()
     )
-    assert (len(lines), lines[0]) == (3, "next restart Mon 2027-01-04 01:39 UTC: b99")
+    assert (len(lines), lines[0]) == (3, "next restart 2027-01-04 01:39:00Z (Mon 01:39 UTC): b99")

@@ -216,7 +216,7 @@ async def test_a_site_restarts_in_its_own_window(chain):
         plain["sites"]["b"]["labels"][maintenance_windows.LABEL] = "Mon-Sun 15:00-16:00"
 
     response = await chain.change(document("v2", rollout={"window": NIGHT}, change=own_window), 10)
-    restarts_at = re.findall(r"next restart .* (\S+ \S+): (.*)", response["plan_text"])
+    restarts_at = re.findall(r"next restart .* (\S+ \S+)\): (.*)", response["plan_text"])
     assert restarts_at == [
         ("22:00 Asia/Tokyo", "d"),
         ("15:00 Europe/Berlin", "b"),
