@@ -53,8 +53,8 @@ class _Block:
         self.newest_s = now
         if len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES:
             self.is_full = True
-            self.deletions = [change for change in self.changes if isinstance(change, deletions.Deletions)]
-            others = [change for change in self.changes if not isinstance(change, deletions.Deletions)]
+            self.deletions = [change for change in self.changes if type(change) is deletions.Deletions]
+            others = [change for change in self.changes if type(change) is not deletions.Deletions]
             self.keys = tuple(sorted([event.item.key for change in others for event in change]))
 
     def may_have(self, prefix: bytes) -> bool:
@@ -156,7 +156,7 @@ def size(events: Iterable[port.Event]) -> int:
     """Return the number of bytes that these events count against the memory limits of the change history and the
     watch queues.
     """
-    if isinstance(events, deletions.Deletions):
+    if type(events) is deletions.Deletions:  # `isinstance` is slow for an abstract base class
         return sum(map(len, events.keys)) + len(events) * EVENT_BYTES
     total = 0
     for event in events:

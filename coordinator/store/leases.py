@@ -28,21 +28,20 @@ class LeaseClock:
         self._order: list[tuple[float, int]] = []
         """A heap of expiry times. It may contain outdated times."""
         self._sweep()
+        self.deadline: float | None = None
+        """The time at which the next lease is due to expire, or None if there are no leases."""
+        self._update_deadline()
 
-    @property
-    def deadline(self) -> float | None:
-        """Return the time at which the next lease is due to expire, or None if there are no leases."""
+    def _update_deadline(self) -> None:
         while self._order and not self._is_current(*self._order[0]):
             heapq.heappop(self._order)
-        return self._order[0][0] if self._order else None
+        self.deadline = self._order[0][0] if self._order else None
 
     def on_applied(
         self, command: commands.Command | None, result: mvcc.Result, state: mvcc.State, now: float
     ) -> None:
         """Update a lease's deadline after a command has changed the lease."""
         match command:
-            case commands.Txn():  # the most frequent command
-                pass
             case commands.LeaseGrant():
                 if isinstance(result, mvcc.Applied) and isinstance(result.answer, int):
                     self._renew(result.answer, state, now)
@@ -62,6 +61,7 @@ class LeaseClock:
                 count = self._ends[lease][1]
                 result.append(commands.LeaseExpire(lease, count))
                 self._set(lease, now + RETRY_S, count)
+        self._update_deadline()
         return tuple(result)
 
     def _is_current(self, expiry_s: float, lease: int) -> bool:
@@ -77,6 +77,7 @@ class LeaseClock:
             self._ends.pop(number, None)
         elif self._ends.get(number, (0.0, -1))[1] != lease.keepalives:
             self._set(number, now + lease.ttl_s, lease.keepalives)
+        self._update_deadline()
 
     def _set(self, number: int, expiry_s: float, keepalives: int) -> None:
         self._ends[number] = (expiry_s, keepalives)

@@ -88,6 +88,9 @@ Result = Applied | Rejected
 
 _NUMBER: Final = operator.attrgetter("number")
 _ID_MASK: Final = 2**63 - 1
+_PUT_DONE: Final = port.PutDone()
+_NONE_DELETED: Final = port.Deleted(0)
+_ONE_DELETED: Final = port.Deleted(1)
 MALFORMED: Final = Rejected("malformed", "the store's log contains an entry that is not a valid command")
 
 
@@ -130,6 +133,8 @@ def select(
 class _Draft:
     """Collects the changes that one command makes to the state. All changed keys get the same new revision."""
 
+    __slots__ = ("_growth", "attached", "events", "keys", "revision", "size_bytes", "state")
+
     def __init__(self, state: State) -> None:
         self.state = state
         self.revision = state.revision + 1
@@ -140,41 +145,59 @@ class _Draft:
         self.size_bytes = state.size_bytes
         self.events: list[port.Event] = []
 
-    def put(self, key: bytes, value: bytes, lease: int) -> None:
-        old = self.keys.get(key)
-        create, version = (self.revision, 1) if old is None else (old.create_revision, old.version + 1)
-        item = port.KeyValue(key, value, create, self.revision, version, lease)
-        self.keys = self.keys.put(key, item)
-        if lease or (old is not None and old.lease):
-            self._attach(item, old)
-        self.size_bytes += len(value) + len(key) if old is None else len(value) - len(old.value)
+    def perform(self, operation: commands.Operation) -> port.Response:
+        key = operation.key
+        if isinstance(operation, commands.Put):
+            self._put(key, operation.value, operation.lease)
+            return _PUT_DONE
+        if isinstance(operation, commands.Range):
+            return port.Ranged(*select(self.keys, key, operation.end, operation.limit))
+        if operation.end:
+            return self._delete_all(select(self.keys, key, operation.end, 0)[0])
+        if (item := self.keys.get(key)) is None:
+            return _NONE_DELETED
+        self.keys = self.keys.remove_existing(key)
+        self._forget(item)
+        self.events.append(deletions.event(key, self.revision))
+        return _ONE_DELETED
+
+    def _put(self, key: bytes, value: bytes, lease: int) -> None:
+        if (old := self.keys.get(key)) is None:
+            item = port.KeyValue(key, value, self.revision, self.revision, 1, lease)
+            self.keys = self.keys.insert(key, item)
+        else:
+            item = port.KeyValue(key, value, old.create_revision, self.revision, old.version + 1, lease)
+            self.keys = self.keys.replace(key, item)
+            self._forget(old)
+        size_bytes = len(key) + len(value)
+        self.size_bytes += size_bytes
+        if lease:
+            self.attached = self.attached.insert(id_key(lease) + key, key)
+            self._growth[lease] = self._growth.get(lease, 0) + size_bytes
         self.events.append(port.Event(item))
 
-    def delete(self, items: Sequence[port.KeyValue]) -> None:
+    def _forget(self, item: port.KeyValue) -> None:
+        """Remove an item from the sizes and from its lease."""
+        size_bytes = len(item.key) + len(item.value)
+        self.size_bytes -= size_bytes
+        if lease := item.lease:
+            self.attached = self.attached.remove_existing(id_key(lease) + item.key)
+            self._growth[lease] = self._growth.get(lease, 0) - size_bytes
+
+    def _delete_all(self, items: Sequence[port.KeyValue]) -> port.Deleted:
         """Delete existing items, which must be sorted by key."""
         self.keys = self.keys.remove_all([item.key for item in items])
         self.size_bytes -= sum(map(_size, items))
         self.events += [deletions.event(item.key, self.revision) for item in items]
-        if leased := [item for item in items if item.lease]:
-            self.attached = self.attached.remove_all(
-                sorted([id_key(item.lease) + item.key for item in leased])
-            )
-            for item in leased:
-                self._add_attached_bytes(item.lease, -_size(item))
-
-    def perform(self, operation: commands.Operation) -> port.Response:
-        match operation:
-            case commands.Put():
-                self.put(operation.key, operation.value, operation.lease)
-                return port.PutDone()
-            case commands.Delete(key, end):
-                items, _more = select(self.keys, key, end, 0)
-                self.delete(items)
-                return port.Deleted(len(items))
-            case commands.Range(key, end, limit):
-                return port.Ranged(*select(self.keys, key, end, limit))
+        leased = [item for item in items if item.lease]
+        self.attached = self.attached.remove_all(sorted([id_key(item.lease) + item.key for item in leased]))
+        for item in leased:
+            self._growth[item.lease] = self._growth.get(item.lease, 0) - _size(item)
+        return port.Deleted(len(items))
 
     def finish(self) -> State:
+        if not self.events:
+            return self.state
         sizes = self.state.attached_bytes
         for lease, growth in self._growth.items():
             if growth:  # an idempotency record that replaces another changes nothing
@@ -183,25 +206,12 @@ class _Draft:
                 sizes = sizes.put(key, total) if total else sizes.remove(key)
         return msgspec.structs.replace(
             self.state,
-            revision=self.revision if self.events else self.state.revision,
+            revision=self.revision,
             keys=self.keys,
             attached=self.attached,
             attached_bytes=sizes,
             size_bytes=self.size_bytes,
         )
-
-    def _attach(self, item: port.KeyValue, old: port.KeyValue | None) -> None:
-        if old is not None and old.lease:
-            self._add_attached_bytes(old.lease, -_size(old))
-            if old.lease != item.lease:
-                self.attached = self.attached.remove(id_key(old.lease) + item.key)
-        if item.lease:
-            self._add_attached_bytes(item.lease, _size(item))
-            if old is None or old.lease != item.lease:
-                self.attached = self.attached.put(id_key(item.lease) + item.key, item.key)
-
-    def _add_attached_bytes(self, lease: int, size_bytes: int) -> None:
-        self._growth[lease] = self._growth.get(lease, 0) + size_bytes
 
 
 def _size(item: port.KeyValue) -> int:
@@ -270,39 +280,31 @@ def _remember(state: State, request: commands.RequestId, result: port.TxnResult)
     return msgspec.structs.replace(state, counter=counter, sessions=state.sessions.put(key, updated))
 
 
-_RELATIONS: Final[dict[commands.Relation, Callable[[int], bool]]] = {
-    commands.Relation.EQUAL: lambda sign: sign == 0,
-    commands.Relation.NOT_EQUAL: lambda sign: sign != 0,
-    commands.Relation.LESS: lambda sign: sign < 0,
-    commands.Relation.GREATER: lambda sign: sign > 0,
+_RELATIONS: Final[dict[commands.Relation, Callable[[Any, Any], bool]]] = {
+    commands.Relation.EQUAL: operator.eq,
+    commands.Relation.NOT_EQUAL: operator.ne,
+    commands.Relation.LESS: operator.lt,
+    commands.Relation.GREATER: operator.gt,
+}
+_FIELDS: Final = {
+    commands.Target.CREATE: "create_revision",
+    commands.Target.MOD: "mod_revision",
+    commands.Target.VERSION: "version",
+    commands.Target.VALUE: "value",
+    commands.Target.LEASE: "lease",
 }
 
 
 def evaluate_compare(item: port.KeyValue | None, compare: commands.Compare) -> bool:
     """Return whether the condition is true for a key. `item` is None if the key does not exist."""
-    operand = compare.operand
-    if compare.target is commands.Target.VALUE:
-        if item is None or not isinstance(operand, bytes):
-            return False
-        sign = (item.value > operand) - (item.value < operand)
-    elif isinstance(operand, bytes):
-        return False
-    else:
-        actual = 0 if item is None else _compared_field(item, compare.target)
-        sign = (actual > operand) - (actual < operand)
-    return _RELATIONS[compare.relation](sign)
-
-
-def _compared_field(item: port.KeyValue, target: commands.Target) -> int:
-    match target:
-        case commands.Target.CREATE:
-            return item.create_revision
-        case commands.Target.MOD:
-            return item.mod_revision
-        case commands.Target.VERSION:
-            return item.version
-        case commands.Target.LEASE | commands.Target.VALUE:
-            return item.lease
+    field = _FIELDS[compare.target]
+    if isinstance(compare.operand, bytes):
+        return (
+            field == "value"
+            and item is not None
+            and _RELATIONS[compare.relation](item.value, compare.operand)
+        )
+    return field != "value" and _RELATIONS[compare.relation](getattr(item, field, 0), compare.operand)
 
 
 def _check_operations(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
@@ -314,20 +316,23 @@ def _check_operations(state: State, operations: Iterable[commands.Operation]) ->
     for operation in operations:
         if isinstance(operation, commands.Put):
             if operation.key in puts:
-                return Rejected("duplicate_key", "the transaction changes the same key more than once")
+                return _DUPLICATE_KEY
             puts.add(operation.key)
             if operation.lease and state.leases.get(id_key(operation.lease)) is None:
                 return Rejected("lease_gone", "the lease does not exist or has expired")
         elif isinstance(operation, commands.Delete):
             deletes.append(operation)
     for delete in deletes:
-        if not delete.end and delete.key in puts:
-            return Rejected("duplicate_key", "the transaction changes the same key more than once")
-        if delete.end and any(delete.key <= key < delete.end for key in puts):
-            return Rejected("duplicate_key", "the transaction changes the same key more than once")
+        if _covers_any(delete, puts) if delete.end else delete.key in puts:
+            return _DUPLICATE_KEY
     return None
 
 
+def _covers_any(delete: commands.Delete, keys: Iterable[bytes]) -> bool:
+    return any(delete.key <= key < delete.end for key in keys)
+
+
+_DUPLICATE_KEY: Final = Rejected("duplicate_key", "the transaction changes the same key more than once")
 OVERRULED: Final = Rejected(
     "overruled", "the lease request was rejected, because one of its preconditions is no longer true"
 )

@@ -1,10 +1,11 @@
-"""An immutable ordered map with byte keys, implemented as a copy-on-write B+ tree of tuples.
+"""An immutable ordered map with byte keys, implemented as a copy-on-write B+ tree.
 
 Every change returns a new tree and leaves the old one unchanged, so keeping a reference is a free snapshot.
 
 Invariants:
 
 - `put` and `remove` copy only one path of nodes.
+- The lists of a node never change. They are lists because a changed copy of a list is cheaper than that of a tuple.
 - Iteration is in byte order, and a tree never changes during an iteration.
 """
 
@@ -17,15 +18,15 @@ import msgspec
 
 V = TypeVar("V")
 
-FAN_OUT: Final = 32  # copying two tuples of 32 pointers costs about as much as one more level
+FAN_OUT: Final = 32  # copying two lists of 32 pointers costs about as much as one more level
 DEFERRED_KEYS: Final = (
     16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
 )
 
 
 class _Leaf(msgspec.Struct, Generic[V], frozen=True):
-    keys: tuple[bytes, ...]
-    values: tuple[V, ...]
+    keys: list[bytes]
+    values: list[V]
 
 
 class _Branch(msgspec.Struct, Generic[V], frozen=True):
@@ -33,8 +34,8 @@ class _Branch(msgspec.Struct, Generic[V], frozen=True):
     `children[i]`, and not greater than any key in `children[i + 1]`.
     """
 
-    bounds: tuple[bytes, ...]
-    children: tuple["_Node[V]", ...]
+    bounds: list[bytes]
+    children: list["_Node[V]"]
 
 
 class _Pruned(Generic[V]):
@@ -50,11 +51,11 @@ class _Pruned(Generic[V]):
         self.size = size
 
     @property
-    def bounds(self) -> tuple[bytes, ...]:
+    def bounds(self) -> list[bytes]:
         return self._resolve().bounds
 
     @property
-    def children(self) -> tuple["_Node[V]", ...]:
+    def children(self) -> list["_Node[V]"]:
         return self._resolve().children
 
     def _resolve(self) -> "_Branch[V] | _Pruned[V]":
@@ -76,7 +77,7 @@ class Tree(Generic[V]):
     __slots__ = ("_root", "_size")
 
     def __init__(self, root: _Node[V] | None = None, size: int = 0) -> None:
-        self._root: _Node[V] = _Leaf((), ()) if root is None else root
+        self._root: _Node[V] = _Leaf([], []) if root is None else root
         self._size = size
 
     def __len__(self) -> int:
@@ -86,18 +87,26 @@ class Tree(Generic[V]):
         node = self._root
         while not isinstance(node, _Leaf):
             node = node.children[bisect_right(node.bounds, key)]
-        position = bisect_left(node.keys, key)
-        return node.values[position] if position < len(node.keys) and node.keys[position] == key else None
+        position = bisect_right(node.keys, key) - 1
+        return node.values[position] if position >= 0 and node.keys[position] == key else None
 
     def put(self, key: bytes, value: V) -> "Tree[V]":
-        grown, parts = _put(self._root, key, value)
-        root = parts[0] if len(parts) == 1 else _Branch((_first(parts[1]),), parts)
-        return Tree(root, self._size + grown)
+        return self.insert(key, value) if self.get(key) is None else self.replace(key, value)
+
+    def replace(self, key: bytes, value: V) -> "Tree[V]":
+        """Return a tree in which a key that exists has a new value."""
+        return Tree(_replace(self._root, key, value), self._size)
+
+    def insert(self, key: bytes, value: V) -> "Tree[V]":
+        """Return a tree with a key that does not exist yet."""
+        root = _insert(self._root, key, value)
+        return Tree(_Branch([_first(root[1])], root) if isinstance(root, list) else root, self._size + 1)
 
     def remove(self, key: bytes) -> "Tree[V]":
         """Return a tree without the key. If the key does not exist, return this tree."""
-        if self.get(key) is None:
-            return self
+        return self if self.get(key) is None else self.remove_existing(key)
+
+    def remove_existing(self, key: bytes) -> "Tree[V]":
         root = _remove(self._root, key)
         while isinstance(root, _Branch) and len(root.children) == 1:
             root = root.children[0]
@@ -149,14 +158,14 @@ def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     last = b""
     size = 0
     while chunk := tuple(itertools.islice(source, FAN_OUT)):
-        keys = tuple(key for key, _value in chunk)
+        keys = [key for key, _value in chunk]
         if any(a >= b for a, b in itertools.pairwise(keys)) or (level and keys[0] <= last):
             raise ValueError("cannot build the tree: the keys are not in strictly ascending order")
         last, size = keys[-1], size + len(keys)
-        level.append(_Leaf(keys, tuple(value for _key, value in chunk)))
+        level.append(_Leaf(keys, [value for _key, value in chunk]))
     while len(level) > 1:
         groups = [level[position : position + FAN_OUT] for position in range(0, len(level), FAN_OUT)]
-        level = [_Branch(tuple(_first(child) for child in group[1:]), tuple(group)) for group in groups]
+        level = [_Branch([_first(child) for child in group[1:]], group) for group in groups]
     return Tree(level[0], size) if level else Tree()
 
 
@@ -180,38 +189,39 @@ def _first(node: _Node[V]) -> bytes:
     return node.keys[0]
 
 
-def _put(node: _Node[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V], ...]]:
-    """Set a key in a copy of the subtree `node`. Return the number of keys added (0 or 1), and the nodes that
-    replace `node`. There are two such nodes if the copy had to be split, and one otherwise.
-    """
+def _replace(node: _Node[V], key: bytes, value: V) -> _Node[V]:
     if isinstance(node, _Leaf):
-        return _put_leaf(node, key, value)
-    position = bisect_right(node.bounds, key)
-    grown, parts = _put(node.children[position], key, value)
-    children = node.children[:position] + parts + node.children[position + 1 :]
-    if len(parts) == 1:
-        return grown, (_Branch(node.bounds, children),)
-    bounds = (*node.bounds[:position], _first(parts[1]), *node.bounds[position:])
+        values = node.values.copy()
+        values[bisect_left(node.keys, key)] = value
+        return _Leaf(node.keys, values)
+    position, children = bisect_right(node.bounds, key), node.children.copy()
+    children[position] = _replace(children[position], key, value)
+    return _Branch(node.bounds, children)
+
+
+def _insert(node: _Node[V], key: bytes, value: V) -> _Node[V] | list[_Node[V]]:
+    """Return a copy of the subtree `node` with a new key, or the two halves of that copy if it had to be split."""
+    if isinstance(node, _Leaf):
+        keys, values = node.keys.copy(), node.values.copy()
+        position = bisect_left(keys, key)
+        keys.insert(position, key)
+        values.insert(position, value)
+        if len(keys) <= FAN_OUT:
+            return _Leaf(keys, values)
+        # Split unevenly, because an even split leaves half-empty leaves if keys only increase (numbered records).
+        half = FAN_OUT if position == FAN_OUT else FAN_OUT // 2
+        return [_Leaf(keys[:half], values[:half]), _Leaf(keys[half:], values[half:])]
+    position, children = bisect_right(node.bounds, key), node.children.copy()
+    child = _insert(children[position], key, value)
+    if not isinstance(child, list):
+        children[position] = child
+        return _Branch(node.bounds, children)
+    children[position : position + 1] = child
+    bounds = [*node.bounds[:position], _first(child[1]), *node.bounds[position:]]
     if len(children) <= FAN_OUT:
-        return grown, (_Branch(bounds, children),)
+        return _Branch(bounds, children)
     half = len(children) // 2
-    return grown, (
-        _Branch(bounds[: half - 1], children[:half]),
-        _Branch(bounds[half:], children[half:]),
-    )
-
-
-def _put_leaf(leaf: _Leaf[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V], ...]]:
-    position = bisect_left(leaf.keys, key)
-    if position < len(leaf.keys) and leaf.keys[position] == key:
-        return 0, (_Leaf(leaf.keys, (*leaf.values[:position], value, *leaf.values[position + 1 :])),)
-    keys = (*leaf.keys[:position], key, *leaf.keys[position:])
-    values = (*leaf.values[:position], value, *leaf.values[position:])
-    if len(keys) <= FAN_OUT:
-        return 1, (_Leaf(keys, values),)
-    # Split unevenly, because an even split leaves half-empty leaves if keys only increase (numbered records).
-    half = FAN_OUT if position == FAN_OUT else FAN_OUT // 2
-    return 1, (_Leaf(keys[:half], values[:half]), _Leaf(keys[half:], values[half:]))
+    return [_Branch(bounds[: half - 1], children[:half]), _Branch(bounds[half:], children[half:])]
 
 
 def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
@@ -219,16 +229,17 @@ def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
     merged.
     """
     if isinstance(node, _Leaf):
-        position = bisect_left(node.keys, key)
-        keys = (*node.keys[:position], *node.keys[position + 1 :])
-        return _Leaf(keys, (*node.values[:position], *node.values[position + 1 :])) if keys else None
-    position = bisect_right(node.bounds, key)
-    child = _remove(node.children[position], key)
-    if child is not None:
-        return _Branch(node.bounds, (*node.children[:position], child, *node.children[position + 1 :]))
-    children = (*node.children[:position], *node.children[position + 1 :])
+        keys, values = node.keys.copy(), node.values.copy()
+        position = bisect_left(keys, key)
+        del keys[position], values[position]
+        return _Leaf(keys, values) if keys else None
+    position, children = bisect_right(node.bounds, key), node.children.copy()
+    if (child := _remove(children[position], key)) is not None:
+        children[position] = child
+        return _Branch(node.bounds, children)
+    del children[position]
     cut = max(position - 1, 0)
-    return _Branch((*node.bounds[:cut], *node.bounds[cut + 1 :]), children) if children else None
+    return _Branch([*node.bounds[:cut], *node.bounds[cut + 1 :]], children) if children else None
 
 
 def _remove_all(node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
@@ -240,7 +251,7 @@ def _remove_all(node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
         for key in keys:
             position = bisect_left(left, key)
             del left[position], values[position]
-        return _Leaf(tuple(left), tuple(values))
+        return _Leaf(left, values)
     if len(keys) >= DEFERRED_KEYS and (isinstance(node, _Pruned) or isinstance(node.children[0], _Leaf)):
         size = _size(node) - len(keys)
         return _Pruned(node, keys, size) if size else None
@@ -260,7 +271,7 @@ def _remove_from_children(node: _Branch[V] | _Pruned[V], keys: tuple[bytes, ...]
         else:
             return None
         start = end
-    return _Branch(tuple(bounds), tuple(children))
+    return _Branch(bounds, children)
 
 
 def _leaves(node: _Node[V], start: bytes) -> Iterator[tuple[_Leaf[V], int]]:

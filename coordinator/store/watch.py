@@ -117,6 +117,7 @@ class Watcher:
 
 
 _Watchers = dict[bytes, dict[Watcher, None]]
+_Match = tuple[Iterable[Watcher], Sequence[port.Event]]
 
 
 class WatchHub:
@@ -163,41 +164,39 @@ class WatchHub:
         total_bytes = history.size(events)
         self.history.add(state, events, now, total_bytes)
         woken: list[Watcher] = []
-        for watchers, changes in self._match(events):
-            is_most = 2 * len(changes) > len(events) > FEW_EVENTS  # then the total is a close upper bound
+        is_large = len(events) > FEW_EVENTS
+        for watchers, changes in self._match_many(events) if is_large else self._match_each(events):
+            is_most = is_large and 2 * len(changes) > len(events)  # then the total is a close upper bound
             size_bytes = total_bytes if is_most else history.size(changes)
             for watcher in watchers:
                 watcher.offer(changes, size_bytes)
             woken += watchers
         return woken
 
-    def _match(self, events: history.Events) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
-        """Yield the watchers of each changed key or prefix, with their events."""
-        if len(events) > max(FEW_EVENTS, len(self._by_prefix) + len(self._by_key)):
+    def _match_many(self, events: history.Events) -> Iterable[_Match]:
+        if len(events) > len(self._by_prefix) + len(self._by_key):
             if isinstance(events, deletions.Deletions):
-                yield from self._match_sorted(events, events.keys)
-                return
+                return self._match_sorted(events, events.keys)
             keys = [event.item.key for event in events]
             if keys == sorted(keys):  # as for the deletion of a prefix
-                yield from self._match_sorted(events, keys)
-                return
-        by_prefix: dict[bytes, list[port.Event]] = {}
-        by_key: dict[bytes, list[port.Event]] = {}
+                return self._match_sorted(events, keys)
+        return self._match_each(events)
+
+    def _match_each(self, events: history.Events) -> Iterable[_Match]:
+        """Return the watchers of each changed key or prefix, with their events."""
+        by_prefix, by_key = self._by_prefix, self._by_key
+        matches: dict[int, tuple[Iterable[Watcher], list[port.Event]]] = {}
         for event in events:
             key = event.item.key
-            if key in self._by_key:
-                by_key.setdefault(key, []).append(event)
+            if key in by_key:
+                matches.setdefault(id(by_key[key]), (by_key[key], []))[1].append(event)
             for length in self._lengths:
-                if length <= len(key) and (prefix := key[:length]) in self._by_prefix:
-                    by_prefix.setdefault(prefix, []).append(event)
-        for prefix, changes in by_prefix.items():
-            yield self._by_prefix[prefix], changes
-        for key, changes in by_key.items():
-            yield self._by_key[key], changes
+                if key[:length] in by_prefix and length <= len(key):
+                    watchers = by_prefix[key[:length]]
+                    matches.setdefault(id(watchers), (watchers, []))[1].append(event)
+        return matches.values()
 
-    def _match_sorted(
-        self, events: history.Events, keys: Sequence[bytes]
-    ) -> Iterator[tuple[Iterable[Watcher], Sequence[port.Event]]]:
+    def _match_sorted(self, events: history.Events, keys: Sequence[bytes]) -> Iterator[_Match]:
         for index in (self._by_prefix, self._by_key):
             for prefix, watchers in index.items():
                 start = bisect_left(keys, prefix)
