@@ -8,7 +8,7 @@ Invariants:
 - If the outcome of a write is unknown, the store raises `UnknownOutcomeError` instead of guessing.
 """
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Protocol, Self, runtime_checkable
 
@@ -175,8 +175,8 @@ class Lineage(Protocol):
 
 @runtime_checkable
 class Replicated(Protocol):
-    """The additional interface of a store that runs one of its Raft members in this process. The methods use only
-    local state, and never wait for another member.
+    """The additional interface of a store that runs one of its Raft members in this process. The methods
+    never wait for another member.
     """
 
     @property
@@ -192,6 +192,18 @@ class Replicated(Protocol):
     def local(self, key: bytes) -> KeyValue | None:
         """Read a key from this member's own state, without checking with the leader. The value may be stale, but is
         never older than the last linearizable read that this member has completed.
+        """
+        ...
+
+    @property
+    def is_current(self) -> bool:
+        """Return whether `local` is linearizable, because this member is the only one and is working."""
+        ...
+
+    def submit(self, txn: commands.Txn, on_finished: Callable[[TxnResult | None], None]) -> None:
+        """Make one attempt to commit a transaction that is within the store's limits. `on_finished` is called once,
+        perhaps at once, and must not raise. It gets None if this member is not the leader, if the transaction is
+        rejected, or if the outcome is unknown. Such a transaction is never applied after a later one.
         """
         ...
 

@@ -17,6 +17,7 @@ be committed, whichever member is the leader.
 """
 
 import enum
+import operator
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -29,6 +30,7 @@ QUORUM_S: Final = 1.5  # a leader steps down if no majority has responded for th
 TERMS_APART: Final = 1000
 # Extra election timeouts that a member with a full disk waits, so that others campaign first.
 FULL_WAITS: Final = 2.0
+_POSITION: Final = operator.attrgetter("position")
 
 
 class RaftState(enum.Enum):
@@ -181,7 +183,7 @@ class Core:
             self.lead.record_conflict(member, conflict.index)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
         # A leader commits only entries of its own term by counting replicas, and reads wait for such an entry.
-        opening = log.Entry(self.log.last.index + 1, self.term, log.NOOP, b"")
+        opening = log.Entry(self.log.last_index + 1, self.term, log.NOOP, b"")
         beats = self.lead.heartbeat(self.commit)
         self.log.append((opening,))
         persist = messages.Persist(self.term, self._vote, entries=(opening,))
@@ -190,7 +192,7 @@ class Core:
     def _on_vote_request(self, sender: str, ask: messages.VoteRequest, now: float) -> list[messages.Output]:
         if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
             return []  # a reconnecting member must not disrupt a leader that still reaches the others
-        current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last.index)
+        current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last_index)
         owed = self.owed is not None and (ask.last.term, ask.last.index) >= (
             self.owed.term,
             self.owed.index,
@@ -277,14 +279,18 @@ class Core:
             entries = entries[self.log.prev.index - prev.index :]
             prev = self.log.prev
         if self.log.term_at(prev.index) != prev.term:
-            index = min(self.log.last.index, max(prev.index - 1, 0))
+            index = min(self.log.last_index, max(prev.index - 1, 0))
             if self.log.term_at(prev.index) is not None:
                 index = self.commit
             return [*outputs, self._append_response(sender, index, sent.round, success=False)]
         outputs += self._append_entries(entries)
         last = prev.index + len(entries)
-        outputs += self._commit_to(min(sent.commit, last))
-        return [*outputs, self._append_response(sender, last, sent.round)]
+        # The leader waits for the response, so it goes out before this member applies entries.
+        return [
+            *outputs,
+            self._append_response(sender, last, sent.round),
+            *self._commit_to(min(sent.commit, last)),
+        ]
 
     def _append_response(
         self, sender: str, index: int = 0, heartbeat_round: int = 0, *, success: bool = True
@@ -299,19 +305,19 @@ class Core:
         """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
         is a conflict, the sender's messages are ignored from now on.
         """
-        positions = (
-            prev,
-            *(entry.position for entry in entries[: max(self._known_commit_index - prev.index, 0)]),
-        )
-        differs = next((one for one in positions if self._is_conflicting(one)), None)
-        if differs is not None:
-            self.apart[sender] = differs
-        return differs is not None
+        known = self._known_commit_index
+        if prev.index > known:
+            return False
+        for position in (prev, *map(_POSITION, entries[: known - prev.index])):
+            if self.log.past_term(position.index) not in (None, position.term):
+                self.apart[sender] = position
+                return True
+        return False
 
     @property
     def _known_commit_index(self) -> int:
         """Return the highest index that this member knows to be committed."""
-        return min(max(self.commit, self.known), self.log.last.index)
+        return min(max(self.commit, self.known), self.log.last_index)
 
     def _is_conflicting(self, position: log.Position) -> bool:
         local_term = self.log.past_term(position.index)
@@ -351,14 +357,14 @@ class Core:
         """
         term = self.log.term_at(self._known_commit_index)
         committed = self.log.prev if term is None else log.Position(self._known_commit_index, term)
-        return messages.LogSummary(self.term, self.log.last.index, committed)
+        return messages.LogSummary(self.term, self.log.last_index, committed)
 
     def _on_outdated(
         self, sender: str, sent: messages.LostEntriesNotice, now: float
     ) -> list[messages.Output]:
         outputs = self._accept_leader(sender, sent.term, now)
         has_entry = (
-            self.log.past_term(sent.index) == sent.held if sent.held else self.log.last.index >= sent.index
+            self.log.past_term(sent.index) == sent.held if sent.held else self.log.last_index >= sent.index
         )
         if outputs is None or not self.votes or has_entry:
             return outputs or []
@@ -375,15 +381,16 @@ class Core:
         An old message may be delivered twice, and must not remove newer entries. The log is therefore truncated
         only at a conflict: an index at which the received entry and the local entry have different terms.
         """
-        first_new = next(
-            (position for position, e in enumerate(entries) if self.log.term_at(e.index) != e.term),
-            len(entries),
-        )
+        first_new = 0
+        for entry in entries:
+            if self.log.term_at(entry.index) != entry.term:
+                break
+            first_new += 1
         added = tuple(entries[first_new:])
         if not added:
             return []
         cut = None
-        if added[0].index <= self.log.last.index:
+        if added[0].index <= self.log.last_index:
             assert added[0].index > self.commit, "a committed entry is never truncated"
             self.log.truncate_from(added[0].index)
             cut = self.log.last
@@ -432,16 +439,12 @@ class Core:
     def _on_propose(self, event: messages.Propose, _now: float) -> list[messages.Output]:
         if self.lead is None:
             return [messages.Declined(ticket) for ticket, _data in event.items]
-        first = self.log.last.index + 1
-        numbered = list(enumerate(event.items, first))
-        entries = tuple(
-            [log.Entry(index, self.term, log.COMMAND, data) for index, (_ticket, data) in numbered]
-        )
+        term, entries, accepted = self.term, [], []
+        for index, (ticket, data) in enumerate(event.items, self.log.last_index + 1):
+            entries.append(log.Entry(index, term, log.COMMAND, data))
+            accepted.append(messages.Accepted(ticket, log.Position(index, term)))
         self.log.append(entries)
-        accepted = [
-            messages.Accepted(ticket, log.Position(index, self.term)) for index, (ticket, _data) in numbered
-        ]
-        persist = messages.Persist(self.term, self._vote, entries=entries)
+        persist = messages.Persist(term, self._vote, entries=tuple(entries))
         return [persist, *accepted, *self.lead.replicate(self.commit)]
 
     def _on_read(self, event: messages.Read, _now: float) -> list[messages.Output]:
@@ -466,7 +469,9 @@ class Core:
         if self.lead is None or answer.term < self.term:
             return []
         outputs = self.lead.on_append_response(sender, answer, now, self.commit)
-        outputs += self._advance_commit(self.lead)
+        if answer.index > self.commit:
+            outputs += self._commit_to(self.lead.commit())
+        outputs += self.lead.complete_read_barriers(self.commit)
         return [*outputs, *self.lead.replicate(self.commit), *self.lead.announce_commit(self.commit)]
 
     def _on_install_response(

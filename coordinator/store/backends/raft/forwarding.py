@@ -120,6 +120,8 @@ class Forwarder:
     def on_frame(self, sender: str, frame: messages.Frame) -> None:
         self._member.record_contact(sender)
         match frame:
+            case messages.AppendEntries() | messages.AppendResponse():  # the most frequent frames come first
+                self._member.enqueue_input(messages.Received(sender, frame))
             case messages.Forward():
                 self._member.sender.record_forwarding(sender)
                 self._serve(

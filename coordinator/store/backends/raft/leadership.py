@@ -13,6 +13,7 @@ Invariants:
 """
 
 import enum
+import operator
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -25,6 +26,10 @@ APPEND_ENTRIES: Final = 512
 MAX_IN_FLIGHT: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
 STALLED_BEATS: Final = 20  # number of unanswered heartbeats after which in-flight appends count as lost
 FULL: Final = "its disk is full"
+_DATA: Final = operator.attrgetter("data")
+_IS_FULL: Final = operator.attrgetter("full")
+_MATCH: Final = operator.attrgetter("match")
+_ROUND: Final = operator.attrgetter("round")
 
 
 class ReplicationMode(enum.Enum):
@@ -87,6 +92,7 @@ class LeaderState:
     def __init__(self, others: Sequence[str], held: log.Log, term: int, now: float) -> None:
         self._log = held
         self._term = term
+        self._majority_size = (len(others) + 1) // 2 + 1
         self._own = 0
         self._round = 0
         self._confirmed = 0
@@ -97,10 +103,6 @@ class LeaderState:
         entries.
         """
 
-    @property
-    def _majority_size(self) -> int:
-        return (len(self.others) + 1) // 2 + 1
-
     def on_persisted(self, index: int) -> None:
         self._own = max(self._own, index)
 
@@ -108,8 +110,8 @@ class LeaderState:
         """Return the index up to which the leader may commit: the highest index that a majority has stored. Return
         0 if the entry at that index is not from the current term.
         """
-        match_indexes = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
-        index = match_indexes[self._majority_size - 1]
+        match_indexes = sorted([self._own, *map(_MATCH, self.others.values())])
+        index = match_indexes[-self._majority_size]
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
@@ -128,7 +130,7 @@ class LeaderState:
             candidate = streaming.get(wanted)
             return (
                 wanted
-                if candidate and candidate.match == self._log.last.index and not candidate.full
+                if candidate and candidate.match == self._log.last_index and not candidate.full
                 else None
             )
         return (
@@ -153,8 +155,7 @@ class LeaderState:
         """Return whether so many members have a full disk that no majority can store new entries. `own` says
         whether the leader's own disk is full.
         """
-        full = own + sum(p.full for p in self.others.values())
-        if not full or not self.others:
+        if not self.others or not (own or any(map(_IS_FULL, self.others.values()))):
             return False
         with_space = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
         return with_space < self._majority_size
@@ -191,11 +192,12 @@ class LeaderState:
         per follower.
         """
         outputs: list[messages.Output] = []
+        last = self._log.last_index
         for member, progress in self.others.items():
             while (
-                progress.mode is ReplicationMode.STREAM
+                progress.next <= last
+                and progress.mode is ReplicationMode.STREAM
                 and progress.under_way < MAX_IN_FLIGHT
-                and progress.next <= self._log.last.index
             ):
                 outputs += self._append_messages(member, progress, commit)
         return outputs
@@ -207,11 +209,11 @@ class LeaderState:
         A follower's clients may be waiting for the commit. Without these messages, they would have to wait for the
         next heartbeat.
         """
-        return [
-            self._heartbeat_message(member, progress, commit, may_wait=True)
-            for member, progress in self.others.items()
-            if progress.mode is ReplicationMode.STREAM and progress.commit_sent < min(commit, progress.match)
-        ]
+        outputs: list[messages.Output] = []
+        for member, progress in self.others.items():
+            if progress.match > progress.commit_sent < commit and progress.mode is ReplicationMode.STREAM:
+                outputs.append(self._heartbeat_message(member, progress, commit, may_wait=True))
+        return outputs
 
     def restart_replication(self, member: str, commit: int) -> list[messages.Output]:
         """Restart replication to a follower on the assumption that the messages in flight were lost. The leader
@@ -274,7 +276,7 @@ class LeaderState:
         progress = self.others[member]
         progress.heard, progress.full = now, answer.full
         progress.round = max(progress.round, answer.round)
-        if answer.success and answer.index > self._log.last.index:
+        if answer.success and answer.index > self._log.last_index:
             return []  # the follower's snapshot has entries that this log lacks, so no matching index is known
         if answer.success:
             progress.denied = 0
@@ -323,10 +325,12 @@ class LeaderState:
         """Complete the read barriers for which a majority has confirmed this member's leadership. If other barriers
         are still waiting, start the next round of heartbeats.
         """
+        if not self._barriers:
+            return []
         if self._log.term_at(commit) != self._term:
             return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
         if self.others:
-            answered = sorted((p.round for p in self.others.values()), reverse=True)
+            answered = sorted(map(_ROUND, self.others.values()), reverse=True)
             self._confirmed = max(self._confirmed, answered[self._majority_size - 2])
         else:
             self._confirmed = self._round = self._round + 1
@@ -397,7 +401,7 @@ class LeaderState:
         entries = self._log.batch(progress.next, APPEND_BYTES, APPEND_ENTRIES)
         prev = log.Position(progress.next - 1, before)
         # A large entry counts as many small appends, which limits the bytes that are pending.
-        progress.under_way += 1 + sum(len(entry.data) for entry in entries) // APPEND_BYTES
+        progress.under_way += 1 + sum(map(len, map(_DATA, entries))) // APPEND_BYTES
         progress.next = entries[-1].index + 1
         progress.commit_sent = max(progress.commit_sent, min(commit, progress.next - 1))
         message = messages.AppendEntries(self._term, prev, entries, commit, self._round)

@@ -72,12 +72,16 @@ class Log:
     def last(self) -> Position:
         return self._entries[-1].position if self._entries else self.prev
 
+    @property
+    def last_index(self) -> int:
+        return self.prev.index + len(self._entries)
+
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if the entry is not in memory."""
-        if index == self.prev.index:
-            return self.prev.term
-        position = index - self.prev.index - 1
-        return self._entries[position].term if 0 <= position < len(self._entries) else None
+        position = index - self.prev.index
+        if position > 0:
+            return self._entries[position - 1].term if position <= len(self._entries) else None
+        return None if position else self.prev.term
 
     def past_term(self, index: int) -> int | None:
         """Return the term of the entry at `index`, even if the entry has been compacted. Return None if the term is
@@ -139,8 +143,8 @@ class Log:
         return first
 
     def append(self, entries: Iterable[Entry]) -> None:
-        for entry in entries:
-            assert entry.index == self.last.index + 1, "the log must have no gaps"
+        for index, entry in enumerate(entries, self.last_index + 1):
+            assert entry.index == index, "the log must have no gaps"
             self._entries.append(entry)
 
     def truncate_from(self, index: int) -> None:

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import asyncio
+import math
 from collections.abc import Iterable
 
 from coordinator import effects
@@ -41,18 +42,26 @@ class StateMachine:
         now = self._clock.monotonic()
         for entry in entries:
             assert entry.index == self.applied + 1, "log entries must be applied in order"
-            result: mvcc.Result = mvcc.Applied()
-            if entry.kind not in log.KINDS:
-                commands.decode_committed(entry.index, b"")
             if entry.kind == log.COMMAND:
                 command = commands.decode_committed(entry.index, entry.data)
-                if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
-                    self.before_rise = (command.level, self.applied, self.replica.state)
-                result = self.replica.apply(command, now)
-                if self._leases is not None:
-                    self._leases.on_applied(command, result, self.replica.state, now)
+                if isinstance(command, commands.Txn):
+                    result = self.replica.apply(command, now)
+                else:
+                    result = self._apply_other(command, now)
+            else:
+                if entry.kind not in log.KINDS:
+                    commands.decode_committed(entry.index, b"")
+                result = mvcc.Applied()
             self.applied = entry.index
             self.pending.on_applied(entry, result)
+
+    def _apply_other(self, command: commands.Command, now: float) -> mvcc.Result:
+        if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
+            self.before_rise = (command.level, self.applied, self.replica.state)
+        result = self.replica.apply(command, now)
+        if self._leases is not None:
+            self._leases.on_applied(command, result, self.replica.state, now)
+        return result
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:
         """Replace the applied state with a snapshot that ends at `end`."""
@@ -79,13 +88,13 @@ class StateMachine:
     def deadline(self) -> float:
         """Return the time at which the next lease expires, or infinity if this member is not timing any lease."""
         lease_deadline = self._leases.deadline if self._leases is not None else None
-        return float("inf") if lease_deadline is None else lease_deadline
+        return math.inf if lease_deadline is None else lease_deadline
 
     def due_lease_expiries(self) -> tuple[bytes, ...]:
         """Return the commands that remove the expired leases."""
-        if self._leases is None:
+        if self._leases is None or (now := self._clock.monotonic()) < self.deadline:
             return ()
-        return tuple(map(commands.encode, self._leases.due_expiries(self._clock.monotonic())))
+        return tuple(map(commands.encode, self._leases.due_expiries(now)))
 
     def due_upgrade(self) -> commands.RaiseLevel | None:
         """Return the command that raises the group's feature level, if that is due."""

@@ -13,6 +13,7 @@ Invariants:
 
 import asyncio
 import contextlib
+import operator
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
@@ -45,6 +46,7 @@ KEEP_ENTRIES = 2_000  # entries retained for slow followers, so that they need n
 KEEP_BYTES: Final = 64 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
 # A leadership transfer takes two messages and two syncs. After this long, an election would be just as fast.
 RESIGN_S: Final = 0.5
+_DATA: Final = operator.attrgetter("data")
 
 
 class Links(Protocol):
@@ -97,9 +99,10 @@ class Member:
         self.alone = len(identity.members) == 1
         self._notes = commit_notes.CommitIndexSchedule(opened.committed, alone=self.alone)
         self.room = room.DiskSpace(opened.writer, alone=self.alone)
-        self._inputs: deque[messages.Input] = deque()
+        self._inputs: list[messages.Input] = []
         self._proposals = proposal_queue.ProposalQueue()
-        self._wake = asyncio.Event()
+        self._sleep: asyncio.Future[None] | None = None
+        """What the main loop waits for while it has nothing to do."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = 0.0
         self._logged_bytes = 0
@@ -124,6 +127,10 @@ class Member:
     def state(self) -> mvcc.State:
         return self.machine.replica.state
 
+    @property
+    def is_running(self) -> bool:
+        return not self._closing
+
     # Called by other parts.
 
     def attach(self, links: Links, doubt: Callable[[], None], catch_up: Callable[[], None]) -> None:
@@ -140,6 +147,14 @@ class Member:
             await self.machine.wait_for_change()
             self.check_available()
         return self._queue(data)
+
+    def submit(self, submission: pending.Submission) -> None:
+        """Queue a command, or reject it at once if this member is not the leader or the queue is full."""
+        if self._closing or self.core.lead is None or self.core.apart or self._proposals.is_full:
+            submission.reject(errors.NoQuorumError("this member cannot append the command now"))
+        else:
+            self._proposals.append(submission)
+            self._wake()
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
         """Wait until a command that was forwarded to the leader is applied locally, and return its result.
@@ -182,7 +197,7 @@ class Member:
     def enqueue_input(self, given: messages.Input) -> None:
         """Queue an input for the Raft state machine."""
         self._inputs.append(given)
-        self._wake.set()
+        self._wake()
 
     def record_contact(self, other: str) -> None:
         """Record that a frame has arrived from another member."""
@@ -246,7 +261,7 @@ class Member:
     async def close(self) -> None:
         """Finish pending work and release the directory."""
         self._closing = True
-        self._wake.set()
+        self._wake()
         await self._task
         if self._snapshot is not None:
             await asyncio.wait([self._snapshot])
@@ -277,60 +292,83 @@ class Member:
         if batch is None:
             self._notes.schedule(self.core.commit, self.state.revision, self._clock.monotonic())
             self._set_timer()
-            await self._wake.wait()
+            if not (self._inputs or self._proposals or self._closing):
+                self._sleep = asyncio.Future()
+                await self._sleep
             return None
         next_batch = None
         if batch.durable is not None:
             await self._wait_until_durable(batch.durable)
-            if batch.last is not None:
+            if batch.last is not None and self.core.lead is not None:
                 batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
-            if not (self._closing or self._is_idle() or messages.SaveChunk in map(type, batch.late)):
+            if (self._inputs or self._proposals) and not (
+                self._closing or messages.SaveChunk in map(type, batch.late)
+            ):
                 next_batch = await self._start_batch()
+        applied = self.machine.applied
         self._perform(batch.late)
         if self._to_send or self._to_keep:
             await self._move_pieces()
         self.machine.notify_change()
-        self._consider_snapshot()
+        if self.machine.applied != applied or batch.durable is not None:
+            self._consider_snapshot()
         self._consider_level()
         return next_batch
+
+    def _wake(self) -> None:
+        if self._sleep is not None and not self._sleep.done():
+            self._sleep.set_result(None)
 
     def _is_idle(self) -> bool:
         """Return whether `_start_batch` would find nothing to do. If so, only a new input or a timer wakes the loop."""
         if self._inputs or self._proposals or self.room.full != self.core.full:
             return False
         now = self._clock.monotonic()
-        if now >= min(
-            self.core.deadline, self.machine.deadline, self._notes.at
-        ) or self.room.needs_reservation(0, now):
-            return False
-        self._wake.clear()
-        return True
+        is_due = now >= self.core.deadline or now >= self.machine.deadline or now >= self._notes.at
+        return not is_due and not self.room.needs_reservation(0, now)
 
     async def _start_batch(self) -> "_Batch | None":
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
         the new batch, or None if there is nothing to do.
         """
-        self._wake.clear()
-        inputs = await self._take_inputs()
-        now = self._clock.monotonic()
-        if not inputs and not self._proposals:
-            return _Batch([], None, self._write([])) if now >= self._notes.at else None
-        outputs = [output for one in inputs for output in self.core.handle(one, now)]
-        outputs += await self._propose_batch()
-        late = self._send_early(outputs)
-        persists = [output for output in late if isinstance(output, messages.Persist)]
-        if not persists:
-            return _Batch(late)
-        entries = [entry for persist in persists for entry in persist.entries]
-        self._logged_bytes += sum(
-            [len(entry.data) for entry in entries], len(entries) * proposal_queue.ENTRY_BYTES
-        )
-        return _Batch(late, entries[-1].position if entries else None, self._write(persists))
+        outputs: list[messages.Output] = []
+        for expire in self.machine.due_lease_expiries():
+            self._queue(expire)
+        if self._inputs or not self._proposals or self._clock.monotonic() >= self.core.deadline:
+            inputs = await self._take_inputs()
+            now = self._clock.monotonic()
+            if not inputs and not self._proposals:
+                return _Batch([], None, self._write([])) if now >= self._notes.at else None
+            for one in inputs:
+                outputs += self.core.handle(one, now)
+        if self._proposals:
+            outputs += await self._propose_batch()
+        return self._send_and_write(outputs)
+
+    def _send_and_write(self, outputs: list[messages.Output]) -> _Batch:
+        """Send the frames that need not wait for the disk, and start the write that the other outputs wait for."""
+        batch = _Batch([])
+        persists: list[messages.Persist] = []
+        for output in outputs:
+            if isinstance(output, messages.Persist):
+                persists.append(output)
+                if output.entries:
+                    batch.last = output.entries[-1].position
+                    self._logged_bytes += sum(map(len, map(_DATA, output.entries)))
+                    self._logged_bytes += len(output.entries) * proposal_queue.ENTRY_BYTES
+            elif isinstance(output, messages.Send) and output.early:
+                self.sender.send(output)
+            else:
+                batch.late.append(output)
+        if persists:
+            batch.durable = self._write(persists)
+        return batch
 
     async def _wait_until_durable(self, durable: "asyncio.Future[None]") -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
         self._writing = True
-        self._set_timer()
+        if self.core.lead is not None and not self.alone:
+            self._set_timer()
         await durable
         self._writing = False
 
@@ -341,47 +379,34 @@ class Member:
             self._perform(self.core.handle(messages.Tick(), self._clock.monotonic()))
             self._set_timer()
         else:
-            self._wake.set()
-
-    def _send_early(self, outputs: list[messages.Output]) -> list[messages.Output]:
-        """Send the frames that need not wait for the disk, and return the remaining outputs."""
-        late: list[messages.Output] = []
-        for output in outputs:
-            if isinstance(output, messages.Send) and output.early:
-                self.sender.send(output)
-            else:
-                late.append(output)
-        return late
+            self._wake()
 
     async def _take_inputs(self) -> list[messages.Input]:
-        inputs = list(self._inputs)
-        self._inputs.clear()
-        if self._clock.monotonic() >= self.core.deadline:
+        inputs, self._inputs = self._inputs, []
+        now = self._clock.monotonic()
+        if now >= self.core.deadline:
             inputs.append(messages.Tick())
-        for expire in self.machine.due_lease_expiries():
-            self._queue(expire)
-        if not inputs and self._proposals:
-            return []  # `_propose_batch` reserves the disk space
         size = sum(map(proposal_queue.entries_bytes, inputs))
+        if not (self.room.full or self.core.full or self.room.needs_reservation(size, now)):
+            return inputs
         return await self._make_room(size) + self.room.filter_inputs(inputs, size, self.core.term)
 
     def _queue(self, data: bytes) -> pending.Proposal:
-        self._wake.set()
+        self._wake()
         return self._proposals.put(data)
 
     async def _propose_batch(self) -> list[messages.Output]:
         """Reserve disk space for the queued commands, and then propose them to the Raft state machine."""
         batch, size = self._proposals.take_batch()
-        if not batch:
-            return []
-        space_inputs = await self._make_room(size)
+        outputs: list[messages.Output] = []
+        if self.room.full or self.core.full or self.room.needs_reservation(size, self._clock.monotonic()):
+            for space_input in await self._make_room(size):
+                outputs += self.core.handle(space_input, self._clock.monotonic())
         now = self._clock.monotonic()
-        outputs = [output for one in space_inputs for output in self.core.handle(one, now)]
-        batch = self.room.admit_proposals(batch, size, self.core, now)
-        if not batch:
-            return outputs
-        items = tuple([(self.machine.pending.add_proposal(proposal), proposal.data) for proposal in batch])
-        return [*outputs, *self.core.handle(messages.Propose(items), now)]
+        if batch := self.room.admit_proposals(batch, size, self.core, now):
+            items = zip(map(self.machine.pending.add_proposal, batch), map(_DATA, batch), strict=True)
+            outputs += self.core.handle(messages.Propose(tuple(items)), now)
+        return outputs
 
     async def _make_room(self, size_bytes: int) -> list[messages.Input]:
         """Try to reserve disk space for `size_bytes` bytes. If the disk has become full or has free space again,
@@ -411,7 +436,7 @@ class Member:
     def _set_timer(self) -> None:
         due = min(self.core.deadline, self.machine.deadline, self._notes.at, self.room.at)
         if self._timer is not None:
-            if due == self._timer_due:
+            if due >= self._timer_due:  # a timer that fires too early costs less than moving it each time
                 return
             self._timer.cancel()
             self._timer = None
@@ -447,11 +472,6 @@ class Member:
 
     def _keep_piece(self, output: messages.SaveChunk) -> None:
         self._to_keep.append((output.sender, output.piece))
-
-    def _on_persist(self, output: messages.Persist) -> None:
-        """Handle a `Persist` output. Nothing remains to be done, because `_write` has already made the data
-        durable.
-        """
 
     # Snapshots.
 
@@ -537,7 +557,7 @@ class Member:
                     f"the store stopped before the request was confirmed: {redaction.summary(error)}"
                 )
             )
-            self._wake.set()
+            self._wake()
             self._closing = True
             self._halt(error)
 
@@ -558,8 +578,7 @@ def _noop() -> None:
 
 
 _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {
-    messages.Persist: Member._on_persist,  # noqa: SLF001 the class's own table
-    messages.Send: Member._on_send,  # noqa: SLF001
+    messages.Send: Member._on_send,  # noqa: SLF001 the class's own table
     messages.SendChunk: Member._send_piece,  # noqa: SLF001
     messages.SaveChunk: Member._keep_piece,  # noqa: SLF001
     messages.Commit: lambda member, output: member.machine.commit(output.entries),

@@ -152,8 +152,8 @@ class IncomingConnection(asyncio.BufferedProtocol):
                 return
             else:
                 break
-        left = self._staged - position
-        self._stage[:left] = bytes(self._stage[position : self._staged])
+        if left := self._staged - position:
+            self._stage[:left] = bytes(self._stage[position : self._staged])
         self._staged = left
 
     def _on_fragment(self, flags: int, data: bytes | memoryview) -> None:
@@ -161,6 +161,9 @@ class IncomingConnection(asyncio.BufferedProtocol):
             self._on_greeting(bytes(data))
             return
         lane = flags & BULK
+        if flags & LAST and not self._parts[lane]:
+            self._host.on_frame(self._sender, _FRAME.decode(data))
+            return
         self._parts[lane].append(data)
         self._sizes[lane] += len(data)
         if self._sizes[lane] > MESSAGE_BYTES:
@@ -168,11 +171,7 @@ class IncomingConnection(asyncio.BufferedProtocol):
         if flags & LAST:
             parts = self._parts[lane]
             self._parts[lane], self._sizes[lane] = [], 0
-            self._on_message(parts[0] if len(parts) == 1 else b"".join(parts))
-
-    def _on_message(self, data: bytes | memoryview) -> None:
-        assert self._sender is not None, "the peer must send its greeting first"
-        self._host.on_frame(self._sender, _FRAME.decode(data))
+            self._host.on_frame(self._sender, _FRAME.decode(b"".join(parts)))
 
     def _on_greeting(self, data: bytes) -> None:
         self._host.on_greeting(self._peer, data)

@@ -9,12 +9,13 @@ Invariant: every caller gets exactly one of these responses:
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from coordinator import errors
-from coordinator.store import mvcc
+from coordinator.store import mvcc, port
 from coordinator.store.backends.raft import log, messages
 
 RECENT: Final = 256  # results kept for late requests; as many entries as arrive within a round trip
@@ -26,6 +27,31 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
     data: bytes
     accepted: "asyncio.Future[log.Position]"
     result: "asyncio.Future[mvcc.Result]"
+
+    def reject(self, error: BaseException) -> None:
+        """Report that the command has not entered the log."""
+        fail_future(self.accepted, error)
+
+
+class Submission(msgspec.Struct, eq=False):
+    """A transaction whose caller has a callback instead of futures, and needs no reason for a failure."""
+
+    data: bytes
+    on_finished: Callable[[port.TxnResult | None], None] | None
+
+    def reject(self, _error: BaseException) -> None:
+        on_finished, self.on_finished = self.on_finished, None
+        if on_finished is not None:
+            on_finished(None)
+
+    def finish(self, result: mvcc.Result) -> None:
+        on_finished, self.on_finished = self.on_finished, None
+        if on_finished is not None:
+            answer = result.answer if isinstance(result, mvcc.Applied) else None
+            on_finished(answer if isinstance(answer, port.TxnResult) else None)
+
+
+Queued = Proposal | Submission
 
 
 class OutcomeUnknownError(Exception):
@@ -44,7 +70,13 @@ class _Waiter(msgspec.Struct, frozen=True):
     """
 
     term: int
-    result: "asyncio.Future[mvcc.Result]"
+    result: "asyncio.Future[mvcc.Result] | Submission"
+
+    def fail(self, error: BaseException) -> None:
+        if isinstance(self.result, Submission):
+            self.result.reject(error)
+        else:
+            fail_future(self.result, error)
 
 
 class PendingCalls:
@@ -52,12 +84,12 @@ class PendingCalls:
 
     def __init__(self) -> None:
         self._tickets = 0
-        self._proposed: dict[int, Proposal] = {}
+        self._proposed: dict[int, Queued] = {}
         self._barriers: dict[int, asyncio.Future[int]] = {}
         self._waiting: dict[int, _Waiter] = {}
         self._recent: dict[int, tuple[int, mvcc.Result]] = {}
 
-    def add_proposal(self, proposal: Proposal) -> int:
+    def add_proposal(self, proposal: Queued) -> int:
         """Register a proposed command, and return the ticket number that identifies it in the outputs of the Raft
         state machine.
         """
@@ -79,7 +111,9 @@ class PendingCalls:
 
     def on_accepted(self, output: messages.Accepted) -> None:
         proposal = self._proposed.pop(output.ticket, None)
-        if proposal is not None:
+        if isinstance(proposal, Submission):
+            self._wait_at(output.position, proposal)
+        elif proposal is not None:
             self._wait_at(output.position, proposal.result)
             if not proposal.accepted.done():
                 proposal.accepted.set_result(output.position)
@@ -88,7 +122,7 @@ class PendingCalls:
         error = errors.NoQuorumError("the store currently has no leader")
         proposal = self._proposed.pop(output.ticket, None)
         if proposal is not None:
-            fail_future(proposal.accepted, error)
+            proposal.reject(error)
         barrier = self._barriers.pop(output.ticket, None)
         if barrier is not None:
             fail_future(barrier, error)
@@ -104,15 +138,18 @@ class PendingCalls:
         The result is also cached, because the caller may not be waiting yet. The caller of a forwarded command must
         first learn the command's log position from the leader, and this member may apply the command before then.
         """
-        self._recent[entry.index] = (entry.term, result)
-        self._recent.pop(entry.index - RECENT, None)
         waiting = self._waiting.pop(entry.index, None)
-        if waiting is None or waiting.result.done():
+        self._recent.pop(entry.index - RECENT, None)
+        if waiting is not None and waiting.term == entry.term and isinstance(waiting.result, Submission):
+            waiting.result.finish(result)
             return
-        if waiting.term == entry.term:
+        self._recent[entry.index] = (entry.term, result)
+        if waiting is None:
+            return
+        if waiting.term != entry.term:
+            waiting.fail(OverwrittenError())
+        elif isinstance(waiting.result, asyncio.Future) and not waiting.result.done():
             waiting.result.set_result(result)
-        else:
-            fail_future(waiting.result, OverwrittenError())
 
     def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
         """Return a future for the result of a command that was forwarded to the leader. `position` is where the
@@ -134,32 +171,29 @@ class PendingCalls:
         their results are unknown.
         """
         for position in [offset for offset in self._waiting if offset <= index]:
-            fail_future(self._waiting.pop(position).result, OutcomeUnknownError())
+            self._waiting.pop(position).fail(OutcomeUnknownError())
 
     def fail_in_flight(self) -> None:
         """Fail every caller that is waiting for a log entry to be applied. Call this method after a leader change,
         which makes the outcome of those entries unknown.
         """
         for waiting in self._waiting.values():
-            fail_future(waiting.result, OutcomeUnknownError())
+            waiting.fail(OutcomeUnknownError())
         self._waiting.clear()
 
     def fail_all(self, error: errors.TiercastError) -> None:
         """Fail all waiting calls with this error."""
         for proposal in self._proposed.values():
-            fail_future(proposal.accepted, error)
+            proposal.reject(error)
         for waiting in self._waiting.values():
-            fail_future(
-                waiting.result,
-                errors.UnknownOutcomeError("the store stopped before the command was confirmed"),
-            )
+            waiting.fail(errors.UnknownOutcomeError("the store stopped before the command was confirmed"))
         for barrier in self._barriers.values():
             fail_future(barrier, errors.NoQuorumError("the store has stopped"))
 
-    def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result]") -> None:
+    def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result] | Submission") -> None:
         before = self._waiting.get(position.index)
         if before is not None:
-            fail_future(before.result, OutcomeUnknownError())
+            before.fail(OutcomeUnknownError())
         self._waiting[position.index] = _Waiter(position.term, future)
 
 

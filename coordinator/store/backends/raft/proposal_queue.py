@@ -20,7 +20,7 @@ class ProposalQueue:
     """One member's queue of commands that are waiting to enter the log."""
 
     def __init__(self) -> None:
-        self._waiting: deque[pending.Proposal] = deque()
+        self._waiting: deque[pending.Queued] = deque()
         self._bytes = 0
 
     @property
@@ -33,13 +33,22 @@ class ProposalQueue:
     def put(self, data: bytes) -> pending.Proposal:
         loop = asyncio.get_running_loop()
         proposal = pending.Proposal(data, loop.create_future(), loop.create_future())
-        self._waiting.append(proposal)
-        self._bytes += len(data)
+        self.append(proposal)
         return proposal
 
-    def take_batch(self) -> tuple[list[pending.Proposal], int]:
+    def append(self, proposal: pending.Queued) -> None:
+        self._waiting.append(proposal)
+        self._bytes += len(proposal.data)
+
+    def take_batch(self) -> tuple[list[pending.Queued], int]:
         """Return the next batch of commands, and the journal space that they need."""
-        result: list[pending.Proposal] = []
+        result: list[pending.Queued] = []
+        size = self._bytes + ENTRY_BYTES * len(self._waiting)
+        if size < BATCH_BYTES:
+            result += self._waiting
+            self._waiting.clear()
+            self._bytes = 0
+            return result, size
         size = 0
         while self._waiting and size < BATCH_BYTES:
             proposal = self._waiting.popleft()
@@ -51,7 +60,7 @@ class ProposalQueue:
     def fail_all(self, error: errors.TiercastError) -> None:
         """Fail all waiting calls with this error."""
         for proposal in self._waiting:
-            pending.fail_future(proposal.accepted, error)
+            proposal.reject(error)
 
 
 def entries_bytes(given: messages.Input) -> int:

@@ -69,9 +69,9 @@ class DiskSpace:
         """Return whether more disk space should be reserved before `size_bytes` bytes are written to the journal.
         If so, the caller reserves the space with `reserve`.
         """
-        if size_bytes and not self._writer.has_space(size_bytes):
-            return True
-        return now >= self.at if self.full else not self._writer.has_space(size_bytes + self._ahead)
+        if not self.full:
+            return not self._writer.has_space(size_bytes + self._ahead)
+        return now >= self.at or (size_bytes > 0 and not self._writer.has_space(size_bytes))
 
     def reserve(self, size_bytes: int, now: float) -> None:
         """Reserve disk space. The call blocks, and raises `OSError` if the disk has failed."""
@@ -122,8 +122,8 @@ class DiskSpace:
         return result
 
     def admit_proposals(
-        self, batch: Sequence[pending.Proposal], size_bytes: int, held: core.Core, now: float
-    ) -> list[pending.Proposal]:
+        self, batch: Sequence[pending.Queued], size_bytes: int, held: core.Core, now: float
+    ) -> list[pending.Queued]:
         """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
         with an error that gives the reason. `size_bytes` is the space that the whole batch needs.
         """
@@ -137,7 +137,7 @@ class DiskSpace:
                 accepted.append(proposal)
             else:
                 size -= len(proposal.data) + proposal_queue.ENTRY_BYTES
-                pending.fail_future(proposal.accepted, refusal)
+                proposal.reject(refusal)
         return accepted
 
     def error_if_no_space(

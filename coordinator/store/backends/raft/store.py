@@ -25,6 +25,7 @@ from coordinator.store.backends.raft import (
     log,
     lost_commits,
     member,
+    pending,
     transport,
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
@@ -66,6 +67,13 @@ class RaftStore:
     def local(self, key: bytes) -> port.KeyValue | None:
         """Read a key from this member's own state, without checking with the leader. The value may be stale."""
         return self._replica.state.keys.get(key)
+
+    @property
+    def is_current(self) -> bool:
+        return self._member.alone and self._member.is_running
+
+    def submit(self, txn: commands.Txn, on_finished: Callable[[port.TxnResult | None], None]) -> None:
+        self._member.submit(pending.Submission(commands.encode(txn), on_finished))
 
     def has_failed(self, server: names.ServerId) -> bool:
         parsed_ids = (membership.parse_member(name) for name in self.member_ids)
@@ -185,7 +193,7 @@ class RaftStore:
 
     @property
     def revision(self) -> int:
-        return self._state.revision
+        return self._replica.state.revision
 
     @property
     def term(self) -> int:

@@ -30,6 +30,7 @@ from coordinator.support import tcp
 PROTOCOL: Final = 1
 # Above this backlog, the connection is closed, because the peer is too far behind to catch up.
 QUEUE_BYTES: Final = 2 * peer_connection.MESSAGE_BYTES
+DIRECT_BYTES: Final = 64 * 1024  # a longer message is not copied to add its header
 BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5  # there are few members, and a group waits for them
 CONNECTIONS: Final = 32  # limit on connections from members; each has one, and a second while it reconnects
@@ -289,6 +290,7 @@ class SendQueue:
         """The number of bytes of the first queued large message that have been sent."""
         self._bytes = 0
         self._wake = asyncio.Event()
+        self._idle_transport: asyncio.WriteTransport | None = None
         self.linked = False
         self.certificate: bytes | None = None
         """The peer's certificate."""
@@ -308,6 +310,8 @@ class SendQueue:
         """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `again` means that
         the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """
+        if self._try_write(data, bulk=bulk):
+            return
         if again and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
             return  # otherwise a slow connection that keeps breaking would restart a large entry each time
         (self._bulk if bulk else self._small).append(data)
@@ -316,12 +320,31 @@ class SendQueue:
             self.close()
         self._wake.set()
 
+    def _try_write(self, data: bytes, *, bulk: bool) -> bool:
+        """Write a short message at once if nothing is waiting before it, which spares a switch of tasks."""
+        idle = self._idle_transport
+        if (
+            idle is None
+            or self._bytes
+            or len(data) > DIRECT_BYTES
+            or idle.get_write_buffer_size()
+            or idle.is_closing()
+        ):
+            return False
+        flags = peer_connection.BULK | peer_connection.LAST if bulk else peer_connection.LAST
+        idle.write(peer_connection.HEAD.pack(len(data), flags) + data)
+        return True
+
     async def write_to(self, writer: asyncio.StreamWriter) -> None:
         """Write the queued messages until the connection closes."""
         while self.linked:
             if not self._small and not self._bulk:
                 self._wake.clear()
-                await self._wake.wait()
+                self._idle_transport = writer.transport
+                try:
+                    await self._wake.wait()
+                finally:
+                    self._idle_transport = None
                 continue
             self._write_next(writer)
             await writer.drain()

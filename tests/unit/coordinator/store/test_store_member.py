@@ -8,7 +8,7 @@ import pytest
 from coordinator import errors, names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends import raft
-from coordinator.store.backends.raft import member
+from coordinator.store.backends.raft import member, pending
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import store_disk, store_writer
 
@@ -233,3 +233,20 @@ async def test_consecutive_snapshots_do_not_remove_each_others_files(
         assert (await store.check()).findings == ()
     async with await open_store(tmp_path / "s") as store:
         assert len((await store.scan(b"/n/")).items) == 20
+
+
+async def test_a_submission_is_finished_once_and_only_after_its_sync() -> None:
+    disk = store_disk.FakeFiles()
+    running, results = Running(disk), []
+    await running.commit(1)
+    running.member.submit(pending.Submission(put(2), results.append))
+    assert results == []
+    await running.commit(3)
+    disk.failing_sync = True
+    running.member.submit(pending.Submission(put(4), results.append))
+    with pytest.raises(errors.UnknownOutcomeError):
+        await running.commit(5)
+    running.member.submit(pending.Submission(put(6), results.append))
+    disk.failing_sync = False
+    await running.member.close()
+    assert [result and result.revision for result in results] == [2, None, None]
