@@ -89,7 +89,8 @@ class Connection:
     def start(self, request: direct_requests.Request) -> Exchange:
         """Send a request. The caller must pass the result to `finish`."""
         exchange = Exchange(next(self._numbers))
-        self._with_lock(self._register, exchange, frames.Request(exchange.number, *request))
+        frame = frames.Request(exchange.number, request.verb, request.body, request.request_id)
+        self._with_lock(self._register, exchange, frame)
         return exchange
 
     async def receive(
@@ -123,6 +124,12 @@ class Connection:
 
     def finish(self, exchange: Exchange) -> None:
         """Forget a request, and cancel it if it is unfinished. This never waits, so a finalizer may call it."""
+        if exchange.is_finished:
+            self._exchanges.pop(exchange.number, None)
+            if (
+                not self._is_retired
+            ):  # checked afterwards, so that `retire` or this call sees an idle connection
+                return
         if self._process == ownership.current_process():
             self._abandoned.append(exchange)
             self._clean_up()
@@ -245,7 +252,7 @@ class Connection:
         if not self.failure:
             self.failure = reason
             self._unsent = bytearray()
-            for exchange in self._exchanges.values():
+            for exchange in list(self._exchanges.values()):
                 if exchange.wake is not None:
                     exchange.wake()
             self._release()

@@ -8,11 +8,15 @@ import asyncio
 import functools
 import math
 import ssl
+import time
 
 from coordinator.client.portable import ownership
 from tiercast import direct_connection
 
 COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
+TIMER_S = (
+    2 * direct_connection.CHECK_S
+)  # a wait gets its timer only this long before its end, so most need none
 
 
 class LoopConnection(direct_connection.Connection):
@@ -24,15 +28,19 @@ class LoopConnection(direct_connection.Connection):
         self._waiters = self._combined = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop in which the socket is registered."""
+        self._deadlines: dict[asyncio.Future[None], float] = {}
+        """The ends of the waits that have no timer yet."""
         self._check: asyncio.TimerHandle | None = None
         self._is_flush_scheduled = self._waits_for_space = False
 
     async def _wait(self, exchange: direct_connection.Exchange, timeout_s: float) -> None:
         loop = asyncio.get_running_loop()
-        woken: asyncio.Future[None] = loop.create_future()
+        woken: asyncio.Future[None] = asyncio.Future(loop=loop)
         exchange.wake = wake = functools.partial(_resolve, woken)
         # The loop reports sockets before timers, so a response that arrived while the loop was busy still counts.
-        timer = None if timeout_s == math.inf else loop.call_later(timeout_s, wake)
+        timer = loop.call_later(timeout_s, wake) if timeout_s < TIMER_S else None
+        if TIMER_S <= timeout_s < math.inf:
+            self._deadlines[woken] = time.monotonic() + timeout_s
         self._waiters += 1
         try:
             if self._loop is None:
@@ -44,6 +52,7 @@ class LoopConnection(direct_connection.Connection):
         finally:
             exchange.wake = None
             self._waiters -= 1
+            self._deadlines.pop(woken, None)
             if timer is not None:
                 timer.cancel()
             if not self._waiters:
@@ -59,6 +68,9 @@ class LoopConnection(direct_connection.Connection):
         assert self._loop is not None
         self._check = self._loop.call_later(direct_connection.CHECK_S, self._on_check)
         self._with_lock(self._transfer_and_check)
+        now = time.monotonic()
+        for woken in [one for one, deadline in self._deadlines.items() if deadline - now < TIMER_S]:
+            woken.get_loop().call_later(self._deadlines.pop(woken) - now, _resolve, woken)
 
     def _flush(self) -> None:
         """Send at once if no other task is waiting. Otherwise, combine the requests of this iteration of the loop."""

@@ -5,22 +5,25 @@ the same with and without a direct connection.
 """
 
 import re
-from typing import NamedTuple
 
 import msgspec
 
+from coordinator import limits
 from coordinator.apitypes import base, frames, kv
 from coordinator.client import api_client, key_requests
 
 _NUMBERS = range(10**15)  # that a query may contain
 _KEY_CHARACTERS = 1024  # a longer key is invalid, and may not fit into a URL
+_LEASES = range(2**63)
+_PUT, _GET = base.Verb.KV_PUT.value, base.Verb.KV_GET.value
+_encode = msgspec.json.Encoder().encode
 _LEASE_PATH = re.compile(rf"{key_requests.KV}/leases/(\d{{1,19}})/(keepalive|revoke)", re.ASCII)
 _LEASE_VERBS = {"keepalive": base.Verb.KV_KEEPALIVE, "revoke": base.Verb.KV_REVOKE}
 _KEYS, _WATCH = f"{key_requests.KV}/keys?", f"{key_requests.KV}/watch?"
 _TXN, _GRANT = f"{key_requests.KV}/txn", f"{key_requests.KV}/leases"
 
 
-class Request(NamedTuple):
+class Request(msgspec.Struct, frozen=True):
     verb: str
     body: bytes
     request_id: str = ""
@@ -31,6 +34,31 @@ def translate(ask: api_client.Ask) -> Request | None:
     try:
         return _translate_read(ask) if ask.method == "GET" else _translate_change(ask)
     except msgspec.DecodeError:
+        return None
+
+
+def put(key: object, value: object, lease: object, request_id: str) -> Request | None:
+    """Return the request for a put with ordinary arguments. Other puts are sent as transactions, which check everything."""
+    if type(key) is not str or type(lease) is not int or lease not in _LEASES:
+        return None
+    try:
+        data = value.encode() if type(value) is str else value
+        if type(data) is not bytes or len(data) > limits.STORE_VALUE_BYTES or len(key) > _KEY_CHARACTERS:
+            return None
+        return Request(
+            _PUT, _encode(frames.PutBody(key.encode(), data, lease, request_id, "base64")), request_id
+        )
+    except UnicodeEncodeError:
+        return None
+
+
+def get(key: object) -> Request | None:
+    """Return the request for the current value of a key, or None if the key is not valid text."""
+    if type(key) is not str or len(key) > _KEY_CHARACTERS:
+        return None
+    try:
+        return Request(_GET, _encode(frames.GetBody(key)))
+    except UnicodeEncodeError:
         return None
 
 

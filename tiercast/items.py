@@ -23,14 +23,14 @@ class NamedItem(kv.Item, frozen=True, kw_only=True):
 
 def name_listing_keys(listing: _Listing) -> _Listing:
     """Return the result of a read with the names of its keys."""
-    return msgspec.structs.replace(listing, items=tuple(map(_with_name, listing.items)))
+    return msgspec.structs.replace(listing, items=tuple(map(with_name, listing.items)))
 
 
 def name_batch_keys(batch: _Batch) -> _Batch:
     """Return a batch of changes with the names of its keys."""
-    events = tuple(msgspec.structs.replace(event, item=_with_name(event.item)) for event in batch.events)
+    events = tuple(msgspec.structs.replace(event, item=with_name(event.item)) for event in batch.events)
     return msgspec.structs.replace(batch, events=events)
 
 
-def _with_name(item: kv.Item) -> kv.Item:
+def with_name(item: kv.Item) -> kv.Item:
     return NamedItem(**msgspec.structs.asdict(item) | {"key": item.name}) if item.encoding else item

@@ -12,7 +12,7 @@ from coordinator import errors
 from coordinator.apitypes import base, kv
 from coordinator.client import api_client, key_requests, service_requests
 from coordinator.support import decoding, service_messages, wording
-from tiercast import items, transactions, transport
+from tiercast import direct_requests, items, sessions, transactions, transport
 
 _ALL_STEPS = -1
 
@@ -26,6 +26,12 @@ class Changes(msgspec.Struct, frozen=True):
     events: tuple[kv.Event, ...]
     reset: bool = False
     """If true, `events` lists every existing key, and the watcher must discard the keys that it knew before."""
+
+
+class _Committed(msgspec.Struct, frozen=True):
+    """The part of `kv.Done` that a put needs."""
+
+    revision: int
 
 
 async def _read(api: transport.Transport, key: str, *, prefix: bool, revision: int = 0) -> kv.Ranged:
@@ -42,7 +48,12 @@ async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
 
 
 async def get(api: transport.Transport, key: str, *, revision: int = 0) -> kv.Item | None:
-    return next(iter((await _read(api, key, prefix=False, revision=revision)).items), None)
+    if revision or (request := direct_requests.get(key)) is None:
+        return next(iter((await _read(api, key, prefix=False, revision=revision)).items), None)
+    found = (
+        (await api.read_either(request, lambda: key_requests.get("keys", {"key": key}))).as_(kv.Ranged).items
+    )
+    return items.with_name(found[0]) if found else None
 
 
 async def get_prefix(api: transport.Transport, prefix: str, *, revision: int = 0) -> tuple[kv.Item, ...]:
@@ -52,15 +63,24 @@ async def get_prefix(api: transport.Transport, prefix: str, *, revision: int = 0
 async def put(
     api: transport.Transport, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None
 ) -> int:
-    transactions.check_value_size(value)
     if ttl is not None:
+        transactions.check_value_size(value)
         if lease:
             raise errors.UsageError(
                 "`lease` and `ttl` cannot be used together", hint="pass only one of the two"
             )
         transactions.check_key(key)
         lease = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl})).as_(kv.Lease).lease
-    return (await _commit(api, transactions.request((), [transactions.Put(key, value, lease)], ()))).revision
+    with sessions.Call() as call:
+
+        def to_ask() -> api_client.Ask:
+            transactions.check_value_size(value)
+            txn = transactions.request((), [transactions.Put(key, value, lease)], ())
+            return api_client.post(f"{key_requests.KV}/txn", msgspec.json.encode(txn), call.key)
+
+        if (request := direct_requests.put(key, value, lease, call.key)) is None:
+            return (await api.send(to_ask(), call)).as_(kv.Done).revision
+        return (await api.send_either(request, to_ask, call)).as_(_Committed).revision
 
 
 async def delete(api: transport.Transport, key: str, *, prefix: bool = False) -> int:

@@ -6,7 +6,7 @@ Every attempt to send a change carries the same idempotency key on both paths, s
 
 import contextlib
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
@@ -23,6 +23,7 @@ IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
+_ToAsk = Callable[[], api_client.Ask]
 _CLASSES = {
     kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
 }
@@ -49,7 +50,7 @@ def create(system: contexts.Context, retry_s: float) -> "Transport":
 
 def to_answer(response: frames.Response) -> api_client.Answer:
     """Convert a response of a direct connection. Raises `ProblemError` if it is an error."""
-    return api_client.answered(400 if response.code else 200, response.body)
+    return api_client.answered(400, response.body) if response.code else api_client.Answer(200, response.body)
 
 
 def is_temporary(error: errors.TiercastError) -> bool:
@@ -162,34 +163,37 @@ class Transport:
         return to_answer(response)
 
     async def _attempt_either_path(
-        self, ask: api_client.Ask, call: sessions.Call | None
+        self,
+        request: direct_requests.Request | None,
+        to_ask: _ToAsk,
+        timeout_s: float,
+        call: sessions.Call | None,
     ) -> api_client.Answer:
         """Send a request over the direct connection if possible. Otherwise, or if that connection fails, use HTTPS."""
         # A concurrent attempt exists because the first one is slow, so it takes another path.
-        request = None if self.channel is None or ask.skip else direct_requests.translate(ask)
-        if request is None:
-            return await self.attempt(ask)
+        if request is None or self._skip:
+            return await self._attempt_https(to_ask(), timeout_s)
         sent_at = time.monotonic()
         try:
-            answer = await self.call_directly(request, ask.timeout_s)
+            answer = await self.call_directly(request, timeout_s)
         except errors.UnknownOutcomeError as lost:
             if call is not None:
                 call.mark_repeated()
+            ask = to_ask()
             try:
-                return await self._repeat_over_https(ask, lost, sent_at)
+                # A request that has timed out has used up its attempt.
+                if isinstance(lost.__cause__, TimeoutError) or time.monotonic() - sent_at > REPEATABLE_S:
+                    raise errors.UnreachableError(f"no answer from {self.place}: timed out")
+                return await self._attempt_https(ask, timeout_s)
             except errors.TiercastError as error:
                 if ask.method == "GET":
                     raise
                 raise lost from error
-        return answer or await self.attempt(ask)
+        return answer or await self._attempt_https(to_ask(), timeout_s)
 
-    async def _repeat_over_https(
-        self, ask: api_client.Ask, lost: errors.UnknownOutcomeError, sent_at: float
-    ) -> api_client.Answer:
-        """Repeat a request whose connection has failed. A request that has timed out has used up its attempt."""
-        if isinstance(lost.__cause__, TimeoutError) or time.monotonic() - sent_at > REPEATABLE_S:
-            raise errors.UnreachableError(f"no answer from {self.place}: timed out")
-        return await self.attempt(ask)
+    async def _attempt_https(self, ask: api_client.Ask, timeout_s: float) -> api_client.Answer:
+        ask = msgspec.structs.replace(ask, patient=False, timeout_s=timeout_s, skip=self._skip)
+        return _reject_cached(await self.attempt(ask))
 
     async def send(self, ask: api_client.Ask, call: sessions.Call | None = None) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
@@ -198,18 +202,27 @@ class Transport:
         If an earlier attempt may have taken effect, the method raises `UnknownOutcomeError` instead of the last
         attempt's error.
         """
-        ask = msgspec.structs.replace(
-            ask, patient=False, timeout_s=min(ask.timeout_s, self._response_s), skip=self._skip
-        )
-        deadline = time.monotonic() + self._retry_s
+        request = None if self.channel is None else direct_requests.translate(ask)
+        return await self.send_either(request, lambda: ask, call, ask.timeout_s)
+
+    async def send_either(
+        self,
+        request: direct_requests.Request | None,
+        to_ask: _ToAsk,
+        call: sessions.Call | None = None,
+        timeout_s: float = api_client.ANSWER_S,
+    ) -> api_client.Answer:
+        """Like `send`, for a request in its forms for a direct connection and for HTTPS. The latter is built on demand."""
+        timeout_s = min(timeout_s, self._response_s)
+        sent = time.monotonic()
+        deadline = sent + self._retry_s
         unknown_outcome: errors.TiercastError | None = None
         while True:
-            sent = time.monotonic()
             try:
-                return _reject_cached(await self._attempt_either_path(ask, call))
+                return await self._attempt_either_path(request, to_ask, timeout_s, call)
             except errors.TiercastError as cause:
                 error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
-            if is_unanswered and ask.method != "GET":
+            if is_unanswered and to_ask().method != "GET":
                 error = errors.UnknownOutcomeError(
                     f"{error.message}; the change may or may not have been made"
                 )
@@ -220,12 +233,20 @@ class Transport:
             if call is not None:
                 call.mark_repeated()
             await self.pause()
+            sent = time.monotonic()
 
     async def read(self, ask: api_client.Ask) -> api_client.Answer:
-        """Send a read to a standby if there is one, and otherwise like `send`. The active coordinator also gets every
-        request that fails on the standby, so the errors are always its own.
+        """Send a read to a standby if there is one, and otherwise like `send`."""
+        request = None if self.channel is None else direct_requests.translate(ask)
+        return await self.read_either(request, lambda: ask, ask.timeout_s)
+
+    async def read_either(
+        self, request: direct_requests.Request | None, to_ask: _ToAsk, timeout_s: float = api_client.ANSWER_S
+    ) -> api_client.Answer:
+        """Like `read`, with the arguments of `send_either`. The active coordinator also gets every request that fails on
+        the standby, so the errors are always its own.
         """
-        if self.channel is not None and self.channel.standbys and (request := direct_requests.translate(ask)):
+        if self.channel is not None and self.channel.standbys and request is not None:
             with self.channel.using(self.runtime) as is_allowed, contextlib.suppress(OSError):
                 if is_allowed and (
                     connection := await self.channel.standby(self.runtime, direct.CALL_WAIT_S)
@@ -233,13 +254,13 @@ class Transport:
                     exchange = connection.start(request)
                     try:
                         response = await connection.receive(
-                            exchange, min(ask.timeout_s, self._response_s), extend=True
+                            exchange, min(timeout_s, self._response_s), extend=True
                         )
                     finally:
                         connection.finish(exchange)
                     if not response.code:
                         return to_answer(response)
-        return await self.send(ask)
+        return await self.send_either(request, to_ask, None, timeout_s)
 
     async def submit(
         self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None

@@ -5,7 +5,8 @@ A frame is a length of four bytes followed by a MessagePack array. The bodies of
 JSON as in the HTTP API. A later version may append fields to a frame; any other change needs a new `PREFACE`.
 """
 
-from typing import Annotated, Final, Generic, TypeVar
+import struct
+from typing import Annotated, Final, Generic, Literal, TypeVar
 
 import msgspec
 
@@ -84,17 +85,35 @@ class Response(_Frame, frozen=True, tag=7):
     """Whether further responses to the same request follow."""
 
 
+class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A `kv.Put` in base64, which msgspec converts from and to bytes."""
+
+    key: bytes
+    value: bytes
+    lease: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+    request: str
+    encoding: Literal["base64"]
+
+
+class GetBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A `kv.Range` for the current value of one key."""
+
+    key: str
+
+
 FromClient = Hello | Request | Cancel | Consumed | Ping
 FromServer = Response | Pong
 CLIENT_FRAMES: Final["msgspec.msgpack.Decoder[FromClient]"] = msgspec.msgpack.Decoder(FromClient)
 SERVER_FRAMES: Final["msgspec.msgpack.Decoder[FromServer]"] = msgspec.msgpack.Decoder(FromServer)
 
 _Kind = TypeVar("_Kind")
+_unpack_header: Final = struct.Struct(">I").unpack_from
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def encode(frame: FromClient | FromServer) -> bytes:
-    data = msgspec.msgpack.encode(frame)
-    return len(data).to_bytes(HEADER_BYTES, "big") + data
+    data = _encode(frame)
+    return len(data).to_bytes(HEADER_BYTES) + data
 
 
 class Parser(Generic[_Kind]):
@@ -119,7 +138,7 @@ class Parser(Generic[_Kind]):
         buffer = self._buffer
         if len(buffer) < HEADER_BYTES:
             return None
-        size_bytes = int.from_bytes(buffer[:HEADER_BYTES], "big")
+        (size_bytes,) = _unpack_header(buffer)
         if size_bytes > self.limit_bytes:
             raise errors.ProtocolError(
                 f"the frame is too large: {size_bytes} bytes (limit {self.limit_bytes})"

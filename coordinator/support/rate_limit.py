@@ -83,7 +83,12 @@ class Buckets:
 
     def try_acquire(self, key: Hashable, pace: RateLimit, now: float) -> bool:
         """Return whether one more request is admitted. If so, charge the bucket for the request."""
-        bucket = self.peek(key, pace, now)
-        admitted = bucket.spent + 1.0 <= pace.burst
-        self._charge(key, bucket, pace, float(admitted))
-        return admitted
+        if (bucket := self._held.get(key)) is None:
+            bucket = Bucket(pace, now)
+            self._charge(key, bucket, pace, 0.0)
+        bucket.refill(now)
+        self._held.move_to_end(key)
+        if bucket.spent + 1.0 > pace.burst:
+            return False
+        bucket.spent += 1.0
+        return True

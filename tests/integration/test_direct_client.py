@@ -24,19 +24,21 @@ from coordinator.api.http import connections
 from coordinator.apitypes import frames, kv
 from coordinator.client.portable import runtimes
 from coordinator.mic.state import keys
+from coordinator.store import commands
 from coordinator.trust import tls
 from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, watches
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S
+on_both_stores = pytest.mark.parametrize("system", ["memory", "built-in"], indirect=True)
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch):
+def system(tmp_path, monkeypatch, request):
     monkeypatch.setattr(direct, "STABLE_S", 0.05)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 0.1)
-    with direct_world.running(tmp_path) as running:
+    with direct_world.running(tmp_path, built_in=getattr(request, "param", "") == "built-in") as running:
         yield running
 
 
@@ -60,6 +62,7 @@ def outcome(call, client):
         return type(error), error.message, error.hint
 
 
+@on_both_stores
 def test_keys_leases_watches_and_locks_need_no_https_request(system):
     client = system.client()
     watch = client.watch("a/", prefix=True)
@@ -75,6 +78,7 @@ def test_keys_leases_watches_and_locks_need_no_https_request(system):
     until(lambda: not waits(system))
 
 
+@on_both_stores
 def test_results_and_errors_are_equal_on_both_paths(system):
     calls = [
         lambda client: client.get("a"),
@@ -115,7 +119,7 @@ def test_the_largest_values_pass_in_both_directions_from_several_threads(system)
 
     with concurrent.futures.ThreadPoolExecutor(4) as threads:
         assert all(threads.map(exchange, range(4)))
-    assert system.count("kv.txn") == 4
+    assert system.count("kv.put") == 4
 
 
 def test_a_write_whose_response_is_lost_is_repeated_over_https_without_a_second_effect(system):
@@ -190,6 +194,7 @@ def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, mon
     assert "kv.txn" in system.https_verbs
 
 
+@on_both_stores
 def test_a_slow_reader_gets_every_change_while_its_buffer_stays_bounded(system):
     client, value = system.client(), "x" * 50_000
     watch = client.watch("a", revision=client.put("a", ""))
@@ -306,6 +311,25 @@ def test_a_forked_child_opens_its_own_connection_and_leaves_that_of_its_parent_i
     assert system.https_verbs == ["kv.endpoints", "kv.endpoints"]
 
 
+@pytest.mark.parametrize(
+    "condition",
+    [("value", "=", "old"), ("mod", "=", 1), ("version", "=", 0), ("mod", "<", 2), ("lease", "!=", 0)],
+)
+def test_a_busy_writer_does_not_starve_a_transaction_whose_condition_is_false(system, monkeypatch, condition):
+    client, commit, numbers = system.client(), system.world.store.commit, itertools.count()
+
+    async def commit_after_another_write(txn):
+        await commit(commands.Txn(success=(commands.put(keys.KV + b"a", b"%d" % next(numbers)),)))
+        return await commit(txn)
+
+    monkeypatch.setattr(system.world.store, "commit", commit_after_another_write)
+    done = client.txn(
+        [tiercast.Compare("a", *condition)], [tiercast.Put("b", "yes")], [tiercast.Put("b", "no")]
+    )
+    assert (done.succeeded, client.get("b").text) == (False, "no")
+
+
+@on_both_stores
 def test_histories_are_linearizable_across_all_paths_and_lost_connections(system):
     direct_only, standby = system.client(), system.start_standby()
     shared, history, numbers = system.client(path="standby"), [], itertools.count()
@@ -336,6 +360,7 @@ def test_histories_are_linearizable_across_all_paths_and_lost_connections(system
     assert store_history.unexplained(history) + store_history.contradictions(history) == []
     assert shared.get("a").version == sum(one.kind is kinds.PUT or bool(one.succeeded) for one in history)
     assert system.count("kv.txn") > 0
+    assert system.count("kv.put") > 0
     assert standby.requests["kv.get", ""] > 0
 
 

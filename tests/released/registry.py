@@ -279,6 +279,8 @@ _MSGPACK: dict[str, Any] = {
     "value entity": accounts.EntityRecord,
 }
 _JSON: dict[str, Any] = {
+    "put on a direct connection": direct_frames.PutBody,
+    "get on a direct connection": direct_frames.GetBody,
     "wait in a lock's queue": kv.AwaitTurn,
     "turn in a lock's queue": kv.Turn,
     "receivers of notifications": receivers.Receivers,

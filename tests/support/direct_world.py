@@ -1,4 +1,4 @@
-"""A coordinator with an in-memory store, its port for direct connections, and a web role, all in one background thread."""
+"""A coordinator with its port for direct connections, and a web role, all in one background thread."""
 
 import contextlib
 import pathlib
@@ -25,6 +25,7 @@ from coordinator.mic.kv import streams
 from coordinator.propagation.protocol import messages
 from coordinator.runtime.roles import direct_listener
 from coordinator.trust import authority, certificates, tls
+from tests.contracts import backends
 from tests.support import builders, mic_world, people_world
 
 HOST = "127.0.0.1"
@@ -81,6 +82,12 @@ class System:
     async def stop_listening(self) -> None:
         await self.direct.close()
         await self.listener.close("stopped")
+
+    @contextlib.asynccontextmanager
+    async def use_built_in_store(self) -> AsyncIterator[None]:
+        """Replace the in-memory store with one member of the built-in store."""
+        async with backends.raft_store(self.ca.with_name("store")) as self.world.store:
+            yield
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[None]:
@@ -180,8 +187,10 @@ class Peer:
 
 
 @contextlib.contextmanager
-def running(folder: pathlib.Path) -> Iterator[System]:
-    with anyio.from_thread.start_blocking_portal() as portal:
+def running(folder: pathlib.Path, *, built_in: bool = False) -> Iterator[System]:
+    with anyio.from_thread.start_blocking_portal() as portal, contextlib.ExitStack() as stack:
         system = System(portal, folder)
+        if built_in:
+            stack.enter_context(portal.wrap_async_context_manager(system.use_built_in_store()))
         with portal.wrap_async_context_manager(system.run()), system.cleanups:
             yield system

@@ -25,6 +25,19 @@ class Feed(Protocol):
     def close(self) -> None: ...
 
 
+class Shortcut(Protocol):
+    """Executes simple requests of one token without a task. The ordinary handler gets every request that it declines."""
+
+    def identify(self) -> object:
+        """Return what `Backend.identify` would return, or None to decline."""
+
+    def get(self, body: bytes) -> bytes | None:
+        """Return the body of the response, or None to decline."""
+
+    def start_put(self, body: bytes, on_finished: Callable[[int], None]) -> bool:
+        """Start a put, or return False to decline. `on_finished` later gets the put's revision, or 0 to decline."""
+
+
 class Backend(Protocol):
     """Executes the requests of direct connections. Every method checks the token, and raises `TiercastError`."""
 
@@ -34,6 +47,8 @@ class Backend(Protocol):
     async def respond(self, verb: str, call: base.Call) -> msgspec.Struct: ...
 
     async def watch(self, call: base.Call) -> Feed: ...
+
+    def open_shortcut(self, token: str) -> Shortcut | None: ...
 
     def count(self, verb: str, code: str) -> None:
         """Record a finished request in the metrics."""

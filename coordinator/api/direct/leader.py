@@ -10,7 +10,7 @@ from coordinator import errors
 from coordinator.api.direct import backend
 from coordinator.apitypes import base, frames, kv, routes
 from coordinator.mic import dispatch, service
-from coordinator.mic.kv import streams
+from coordinator.mic.kv import single_keys, streams
 from coordinator.mic.request import context
 
 _V = base.Verb
@@ -28,7 +28,7 @@ class Leader:
     """The `backend.Backend` of the active coordinator."""
 
     def __init__(self, served: service.Mic) -> None:
-        self._run = served.run_authorized
+        self._ctx, self._run = served.ctx, served.run_authorized
         self._requests = served.ctx.component(streams.DirectService).requests
 
     async def identify(self, call: base.Call) -> object:
@@ -56,6 +56,10 @@ class Leader:
             return streams.open_feed(ctx, caller, dispatch.decode(call.body, kv.Watch))
 
         return await self._run(call, _V.KV_WATCH, start)
+
+    def open_shortcut(self, token: str) -> backend.Shortcut | None:
+        replica = None if self._ctx.kv is None else self._ctx.kv.replica
+        return None if replica is None else single_keys.Shortcut(self._ctx, replica, token)
 
     def count(self, verb: str, code: str) -> None:
         self._requests[verb if verb in _COUNTED else "unknown", code] += 1

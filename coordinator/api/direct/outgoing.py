@@ -40,7 +40,7 @@ class Outgoing:
         self._combined += 1
         if not self._is_scheduled or self._combined >= COMBINED or len(self._unsent) >= FLUSH_BYTES:
             self.flush()
-        self.schedule()
+            self.schedule()
 
     def flush(self) -> None:
         data, self._unsent, self._combined = self._unsent, bytearray(), 0

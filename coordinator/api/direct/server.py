@@ -23,6 +23,7 @@ SERVICE = streams.Service(frames.PREFACE, frames.REQUEST_BYTES, limits.HELLO_S)
 RECHECK_S = 2.0  # a stream without changes ends this long after its token
 CLOSE_S = 1.0  # for the calls in progress when the server closes
 SHARE = 4  # a token gets at most four fifths of what the other tokens leave, so that it cannot lock them out
+CLOSE_POLL_S = 0.005
 _KEEPALIVE = (
     (socket.TCP_KEEPIDLE, 30),
     (socket.TCP_KEEPINTVL, 10),
@@ -123,8 +124,11 @@ class Server:
         self._is_closed = True
         if self._rechecks is not None:
             self._rechecks.cancel()
-        if calls := [task for client in self.sessions for task in client.calls.values()]:
-            await asyncio.wait(calls, timeout=CLOSE_S)
+        deadline = asyncio.get_running_loop().time() + CLOSE_S
+        calls = [(client, number) for client in self.sessions for number in client.calls]
+        while calls and asyncio.get_running_loop().time() < deadline:
+            await asyncio.sleep(CLOSE_POLL_S)
+            calls = [(client, number) for client, number in calls if number in client.calls]
         self.disconnect_all()
 
     def disconnect_all(self) -> None:

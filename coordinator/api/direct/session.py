@@ -29,9 +29,14 @@ CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls
 WAITS = 2 * limits.KV_WATCHES  # on one connection, including those that the account's limit has yet to refuse
 WAIT_BYTES = 16 * 1024  # of the request for a stream or a wait, which names at most two keys
 CLOSE_S = 2.0  # for the client to read the reason
+SHORTCUT_BYTES = 64 * 1024  # of a request that may be executed without a task
 RECEIPT_S = 1.0  # between the `Pong` frames that confirm the parts of a slowly arriving request
 _WAITING = frozenset({frames.STREAM, frames.TURN, base.Verb.KV_WATCH})
 _READS = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH})
+
+_GET, _PUT = base.Verb.KV_GET.value, base.Verb.KV_PUT.value
+_encode_json = msgspec.json.Encoder().encode
+_PUT_RESPONSES = (kv.Response(op="put"),)
 
 _LOG = logs.Log("direct")
 
@@ -69,7 +74,9 @@ class Session(asyncio.Protocol):
         self._outgoing: outgoing.Outgoing
         self._checks: backend.TokenChecks | None = None
         self._id = secrets.token_hex(6)
-        self.calls: dict[int, asyncio.Task[None]] = {}
+        self._shortcut: backend.Shortcut | None = None
+        self.calls: dict[int, asyncio.Task[None] | None] = {}
+        """The calls in progress. A put that has taken the shortcut has no task."""
         self._call_bytes = 0
         self.waits: dict[int, asyncio.Task[None]] = {}
         self._windows: dict[int, _Window] = {}
@@ -87,6 +94,7 @@ class Session(asyncio.Protocol):
     def admit(self, checks: backend.TokenChecks) -> None:
         """Start serving requests, after the token has been accepted."""
         self._checks, self._parser.limit_bytes = checks, frames.REQUEST_BYTES
+        self._shortcut = self._backend.open_shortcut(self.token)
         self._outgoing.send(frames.Response(frames.CONNECTION))
 
     def close(self, error: errors.TiercastError) -> None:
@@ -153,7 +161,10 @@ class Session(asyncio.Protocol):
                 if (frame := self._parser.take()) is None:
                     self._set_reading(reading=True)
                     return
-                self._handle(frame)
+                if isinstance(frame, frames.Request) and self._checks is not None:
+                    self._start(frame)
+                else:
+                    self._handle(frame)
             else:
                 self._outgoing.schedule()
             self._set_reading(reading=False)
@@ -176,8 +187,6 @@ class Session(asyncio.Protocol):
         if isinstance(frame, frames.Hello) == self.greeted.done():
             raise errors.ProtocolError("the first frame of a connection, and no other, must be Hello")
         match frame:
-            case frames.Request():
-                self._start(frame)
             case frames.Hello(token):
                 self.token = token
                 self.greeted.set_result(True)
@@ -187,6 +196,8 @@ class Session(asyncio.Protocol):
             case frames.Consumed(number, size_bytes):
                 if number in self._windows:
                     self._windows[number].release(size_bytes)
+            case frames.Request():
+                raise AssertionError("a request is not read before the token has been accepted")
             case frames.Ping():
                 self._outgoing.send(frames.Pong())
 
@@ -195,8 +206,8 @@ class Session(asyncio.Protocol):
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
         if request.verb not in _WAITING:
-            self._call_bytes += len(request.body)
-            self.calls[number] = self._loop.create_task(self._run_call(request))
+            if not self._try_shortcut(request):
+                self._start_call(request)
         elif len(request.body) > WAIT_BYTES:
             text = f"the request is too large: {len(request.body)} bytes (limit {WAIT_BYTES})"
             self._outgoing.send(_error_response(number, errors.TooLargeError(text)))
@@ -208,6 +219,38 @@ class Session(asyncio.Protocol):
             task.add_done_callback(lambda _: self.waits.pop(number))
 
     # --- requests -----------------------------------------------------------------------------------------------------
+
+    def _try_shortcut(self, request: frames.Request) -> bool:
+        if self._shortcut is None or len(request.body) > SHORTCUT_BYTES:
+            return False
+        if request.verb == _PUT:
+            self.calls[request.number] = None
+            return self._shortcut.start_put(request.body, functools.partial(self._finish_put, request))
+        if request.verb != _GET or (body := self._shortcut.get(request.body)) is None:
+            return False
+        self._send_result(request, body)
+        return True
+
+    def _finish_put(self, request: frames.Request, revision: int) -> None:
+        """Respond to a put that has taken the shortcut. The store calls this method, and must not see an exception."""
+        del self.calls[request.number]
+        try:
+            if revision:
+                self._send_result(request, _encode_json(kv.Done(revision=revision, responses=_PUT_RESPONSES)))
+            else:
+                self._start_call(request)
+        except Exception:  # noqa: BLE001 as above
+            _LOG.crashed("request failed", verb=request.verb)
+            self._loop.call_soon(self._transport.abort)
+
+    def _send_result(self, request: frames.Request, body: bytes) -> None:
+        self._outgoing.send(frames.Response(request.number, "", body))
+        self._active_at = self._loop.time()
+        self._backend.count(request.verb, "")
+
+    def _start_call(self, request: frames.Request) -> None:
+        self._call_bytes += len(request.body)
+        self.calls[request.number] = self._loop.create_task(self._run_call(request))
 
     async def _run_call(self, request: frames.Request) -> None:
         try:
@@ -283,7 +326,8 @@ class Session(asyncio.Protocol):
         claim = budgets.MessageReservation(self._outgoing.share)
         try:
             batch = await feed.next(reserve=functools.partial(self._reserve_batch, feed, claim))
-            if await self._checks.current_rights(self.call()) != rights:
+            current = None if self._shortcut is None else self._shortcut.identify()
+            if (current or await self._checks.current_rights(self.call())) != rights:
                 return False
             if self._outgoing.blocked_since is not None:
                 feed.pause()
@@ -321,7 +365,7 @@ def _to_repeated_call(verb: str, call: base.Call, body: bytes) -> base.Call:
 
 
 def _encode(result: msgspec.Struct) -> bytes:
-    body = msgspec.json.encode(result)
+    body = _encode_json(result)
     if len(body) > frames.RESULT_BYTES:
         raise errors.ProtocolError(f"the system's response is too large (limit {frames.RESULT_BYTES} bytes)")
     return body

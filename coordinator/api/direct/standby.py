@@ -101,6 +101,9 @@ class Standby:
         access = await self._authorize(call, base.Verb.KV_WATCH)
         return operations.Feed(access, dispatch.decode(call.body, kv.Watch), streams.BATCH_COST)
 
+    def open_shortcut(self, _token: str) -> None:
+        """Return no shortcut, because every request waits for etcd."""
+
     def count(self, verb: str, code: str) -> None:
         self.requests[verb if verb in _COUNTED else "unknown", code] += 1
 

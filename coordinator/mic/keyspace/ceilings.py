@@ -111,10 +111,18 @@ class ResponsePace:
         self._queues: dict[str, OrderedDict[anyio.Event, float]] = defaultdict(OrderedDict)
         """The waiting responses of each account, with the time that each of them takes."""
 
+    def try_turn(self, account: str, size_bytes: int, cost: float = 1.0) -> bool:
+        """Like `take_turn`, but return False if the response would have to wait."""
+        now, busy_until = anyio.current_time(), self._busy_until[account]
+        if self._queues[account] or busy_until - now > RESPONSE_BURST_S:
+            return False
+        self._busy_until[account] = max(busy_until, now) + _duration_s(size_bytes, cost)
+        return True
+
     async def take_turn(self, account: str, size_bytes: int, cost: float = 1.0) -> None:
         """Wait until a response of this size may be sent. `cost` is its work relative to a long poll's."""
         queue, turn = self._queues[account], anyio.Event()
-        queue[turn] = cost * (1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S)
+        queue[turn] = _duration_s(size_bytes, cost)
         try:
             if len(queue) > 1:
                 await turn.wait()  # until it is released, or is the first and must keep the time for all
@@ -135,6 +143,10 @@ class ResponsePace:
             self._busy_until[account] = max(self._busy_until[account], now) + duration_s
             turn.set()
         return delay_s
+
+
+def _duration_s(size_bytes: int, cost: float) -> float:
+    return cost * (1 / RESPONSES_PER_S + size_bytes / RESPONSE_BYTES_PER_S)
 
 
 class Ceilings:

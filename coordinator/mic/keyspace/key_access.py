@@ -158,12 +158,17 @@ def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: b
     """Convert a stored key-value pair to its API form. The key and the value are encoded in base64 if the client
     asked for that, or if either is not UTF-8 text.
     """
-    value = b"" if keys_only else item.value
-    written: kv.Encoding = encoding if encoding or (_is_text(item.key) and _is_text(value)) else "base64"
+    data = b"" if keys_only else item.value
+    try:
+        key, value = (
+            (_to_base64(item.key), _to_base64(data)) if encoding else (item.key.decode(), data.decode())
+        )
+    except UnicodeDecodeError:
+        key, value, encoding = _to_base64(item.key), _to_base64(data), "base64"
     return kv.Item(
-        key=_text(item.key, written),
-        value=_text(value, written),
-        encoding=written,
+        key=key,
+        value=value,
+        encoding=encoding,
         create_revision=item.create_revision,
         mod_revision=item.mod_revision,
         version=item.version,
@@ -171,13 +176,5 @@ def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: b
     )
 
 
-def _text(data: bytes, encoding: kv.Encoding) -> str:
-    return base64.b64encode(data).decode() if encoding else data.decode()
-
-
-def _is_text(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
+def _to_base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()

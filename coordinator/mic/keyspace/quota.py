@@ -104,13 +104,16 @@ class Usage:
     def _count(self, events: Iterable[port.Event]) -> None:
         for event in events:
             key = event.item.key
-            old, new = self._sizes.pop(key, 0), 0 if event.deleted else _size(key, event.item.value)
+            old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
+            if new == old:
+                continue
             if new:
                 self._sizes[key] = new
+            else:
+                del self._sizes[key]
             self.size_bytes += new - old
-            if new != old:
-                self.published.count(key, bool(new) - bool(old), new - old)
-                self.of_servers.count(key, old, new)
+            self.published.count(key, bool(new) - bool(old), new - old)
+            self.of_servers.count(key, old, new)
 
     def _finish_batch(self, batch: port.Batch) -> None:
         if batch.reset is not None:
@@ -122,12 +125,9 @@ class Usage:
         if self._advanced is not None:
             self._advanced.set()
             self._advanced = None
-        self._held = {
-            reservation
-            for reservation in self._held
-            if not reservation.revision or reservation.revision > batch.revision
-        }
-        self._held_bytes = sum(map(operator.attrgetter("size_bytes"), self._held))
+        if self._held:
+            self._held = {one for one in self._held if not one.revision or one.revision > batch.revision}
+            self._held_bytes = sum(map(operator.attrgetter("size_bytes"), self._held))
         if not self._is_counted:
             self._is_counted = True
             self._counted.set()
@@ -158,6 +158,16 @@ class Usage:
         except errors.NoSpaceError:
             await self.wait_until_counted()  # the count may be about to include a write that has freed space
         return self._reserve(puts)
+
+    def try_reserve(self, key: bytes, value: bytes) -> "Reservation | None":
+        """Like `reserve` for one put, but raises `NoSpaceError` instead of waiting. Return None if the put replaces a
+        value that is at least as large, and therefore needs no reservation.
+        """
+        if len(key) + len(value) <= self._sizes.get(key, 0):
+            return None
+        if not self._is_counted:
+            raise errors.NoSpaceError("the keys under /kv/ are still being counted")
+        return self._reserve({key: len(value)})
 
     def _reserve(self, puts: dict[bytes, int]) -> "Reservation":
         added, new_keys, growth = {}, 0, 0

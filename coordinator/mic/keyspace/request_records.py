@@ -36,7 +36,7 @@ class _Group:
         self.sessions: set[str] = set()
 
 
-class _Session:
+class Session:
     """A session's highest request number, its last record, and the number of its requests in progress."""
 
     __slots__ = ("group", "key", "name", "number", "running")
@@ -60,7 +60,7 @@ class Record:
         self.digest = digest
         """The digest of the whole request, which detects a key that is reused for a different request."""
         self.group = group
-        self.session: _Session | None = None
+        self.session: Session | None = None
         self.replaced = b""
         """The key of the record that this one replaces, if any."""
 
@@ -86,7 +86,7 @@ class Records:
 
     def __init__(self) -> None:
         self._groups: deque[_Group] = deque()
-        self._sessions: dict[str, _Session] = {}
+        self._sessions: dict[str, Session] = {}
         self._by_account: Counter[str] = Counter()
 
     def needs_lease(self, now: float) -> bool:
@@ -123,6 +123,23 @@ class Records:
         self._count(record.group, account, 1)
         return record
 
+    def continue_session(self, request: str, now: float) -> tuple[Session, bytes, int] | None:
+        """Begin a request whose record only replaces its session's last one under the same lease, so that no count
+        changes. Return the session, and the key and the lease of the new record. Return None for any other request.
+
+        The caller must decrement the session's `running` afterwards, and set its `key` if the record has been stored.
+        """
+        name, _, number = request.rpartition(":")
+        session = self._sessions.get(name)
+        if session is None or session.running or number != str(session.number + 1):
+            return None
+        group = self._groups[-1]
+        if session.group is not group or now - group.created_at > LEASE_USED_S:
+            return None
+        session.number += 1
+        session.running = 1
+        return session, _store_key(request), group.lease
+
     def is_over_limit(self, record: Record) -> bool:
         """Return whether storing the record would take its account beyond the limit."""
         replaces_own = record.replaced and record.session is not None and record.session.group is not None
@@ -150,7 +167,7 @@ class Records:
     def _join_session(self, record: Record, name: str, number: int) -> None:
         if (session := self._sessions.get(name)) is None:
             previous = _store_key(f"{name}:{number - 1}") if number > 1 else b""
-            session = self._sessions[name] = _Session(name, previous)
+            session = self._sessions[name] = Session(name, previous)
         if number < session.number:
             raise errors.ReusedKeyError(
                 f"request {number} of this session has been superseded by request {session.number}",

@@ -33,6 +33,7 @@ class ServerKeys:
         outboxes that this document and earlier ones have listed.
         """
         self.templates, self.former = templates, former_outboxes(templates, known)
+        self.has_templates = bool(templates.both or self.former)
         self.delivered = templates.outbox + self.former
         """The outboxes whose entries the store accepts."""
         self.stored: dict[bytes, tuple[int, int]] = {}
@@ -50,7 +51,7 @@ class ServerKeys:
 
     def recount(self, sizes: Mapping[bytes, int]) -> None:
         self.used, self.stored, self._total_bytes = {}, {}, 0
-        for key, size_bytes in sizes.items() if self.templates.both or self.former else ():
+        for key, size_bytes in sizes.items() if self.has_templates else ():
             self.count(key, 0, size_bytes)
 
     def set_servers(self, places: Mapping[names.ServerName, names.SiteName]) -> None:

@@ -42,6 +42,7 @@ MARKER_TTL_S = request_records.TTL_S
 MARKER_RENEWED_S = request_records.LEASE_USED_S
 CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
+_CREATE, _EQUAL = commands.Target.CREATE, commands.Relation.EQUAL
 
 
 class Branches(msgspec.Struct, frozen=True):
@@ -101,6 +102,7 @@ class Keyspace:
         """Whether the store's response can be lost on the network. If so, transactions need request ids for retries."""
         slots = limits.KV_WRITES_IN_FLIGHT if self._can_lose_results else LOCAL_WRITES
         self._slots = anyio.Semaphore(slots, fast_acquire=True)
+        self._started_puts = 0
         self._committed_at = -math.inf
         self._session = 0
         self._number = 0
@@ -163,6 +165,46 @@ class Keyspace:
             finally:
                 self._slots.release()
 
+    def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int], None]) -> bool:
+        """Submit the next put of a client's session to the local member of the store, if that needs no wait.
+        `on_finished` later gets the put's revision, or 0 if the put has not certainly succeeded.
+
+        After a 0, the result False or an error, the caller must pass the same put and request to `commit`.
+        """
+        replica, now = self.replica, self._clock.monotonic()
+        if replica is None or self._started_puts >= LOCAL_WRITES or self._turn.locked():
+            return False
+        if self._lock.is_exclusive or (self._can_lose_results and self.confirmed_replica is None):
+            return False
+        if (servers := self.server_keys).has_templates:
+            servers.check((put,))
+        reservation = self.usage.try_reserve(put.key, put.value)
+        if (continued := self.records.continue_session(request, now)) is None:
+            if reservation is not None:
+                self.usage.release(reservation)
+            return False
+        session, key, lease = continued
+
+        def finish(result: port.TxnResult | None) -> None:
+            revision = result.revision if result is not None and result.succeeded else 0
+            session.running -= 1
+            self._started_puts -= 1
+            if revision:
+                session.key, self._committed_at = key, now
+            if reservation is not None:
+                reservation.revision = revision
+                self.usage.release(reservation)
+            self._lock.leave()
+            on_finished(revision)
+
+        digest = hashlib.sha256(digests.transaction(commands.Txn((), (put,)))).digest()
+        conditions = self._leadership.guard, commands.Compare(key, _CREATE, _EQUAL, 0)
+        operations = put, commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
+        self._started_puts += 1
+        self._lock.enter()
+        replica.submit(commands.Txn(conditions, operations), finish)
+        return True
+
     @contextlib.asynccontextmanager
     async def exclusive(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
         """Block all other writes to users' keys until the `async with` block ends. Leases can still expire while
@@ -176,7 +218,7 @@ class Keyspace:
     async def _commit_with_quota(
         self, arguments: Branches, request: str = "", *, by_server: bool = False
     ) -> port.TxnResult:
-        if not by_server and (self.server_keys.templates.both or self.server_keys.former):
+        if not by_server and self.server_keys.has_templates:
             self.server_keys.check((*arguments.success, *arguments.failure))
         if self._turn.locked():
             with anyio.move_on_after(YIELD_S):
@@ -233,19 +275,16 @@ class Keyspace:
     async def _run_branches(self, request: Branches, marker: request_records.Record | None) -> port.TxnResult:
         """Run a user's transaction, trying its success branch first.
 
-        If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
-        not changed in the meantime.
+        If the transaction's conditions do not hold, run its failure branch, provided that one condition is still
+        false.
         """
         for _ in range(TRIES):
             result, results = await self._try_success_branch(request, marker)
             if result is not None:
                 return result
-            unchanged_conditions = (
-                commands.compare_mod(key, 0 if item is None else item.mod_revision)
-                for key, item in results.items()
-            )
+            false = next(one for one in request.compare if not mvcc.evaluate_compare(results[one.key], one))
             other = await self._commit_once(
-                (*_marker_is_absent(marker), *unchanged_conditions),
+                (*_marker_is_absent(marker), _negate(false, results[false.key])),
                 _with_marker(request.failure, marker, succeeded=False),
                 (commands.read(keys.TERM),),
             )
@@ -289,9 +328,6 @@ class Keyspace:
         if needs_one_commit:
             return msgspec.structs.replace(result, responses=result.responses[len(reads) :]), {}
         results = dict(zip(compared, map(_item, result.responses[len(reads) :]), strict=True))
-        assert not all(mvcc.evaluate_compare(results[compare.key], compare) for compare in request.compare), (
-            "the success branch would have run if all conditions held"
-        )
         return None, results
 
     async def _commit_once(
@@ -372,6 +408,24 @@ class Keyspace:
         finally:
             self.records.end(record, stored=stored)
         return result
+
+
+def _negate(compare: commands.Compare, item: port.KeyValue | None) -> commands.Compare:
+    """Return a condition that holds for `item`, and only while `compare` is false. It survives further changes of the
+    key if possible, so that a busy writer does not starve the transaction.
+    """
+    relation, operand = commands.Relation, compare.operand
+    if item is not None and compare.relation in {relation.EQUAL, relation.NOT_EQUAL}:
+        opposite = relation.NOT_EQUAL if compare.relation is relation.EQUAL else relation.EQUAL
+        negated = msgspec.structs.replace(compare, relation=opposite)
+    elif compare.relation is relation.LESS and isinstance(operand, int) and operand > 0:
+        negated = msgspec.structs.replace(compare, relation=relation.GREATER, operand=operand - 1)
+    else:
+        negated = compare
+    is_valid = mvcc.evaluate_compare(item, negated)
+    return (
+        negated if is_valid else commands.compare_mod(compare.key, 0 if item is None else item.mod_revision)
+    )
 
 
 def _marker_is_absent(marker: request_records.Record | None) -> tuple[commands.Compare, ...]:

@@ -17,6 +17,8 @@ class WriteLock:
 
     def __init__(self) -> None:
         self._turn = anyio.Lock()
+        self.is_exclusive = False
+        """Whether a write holds the lock exclusively, or waits only for the shared holders to leave."""
         self._inside = 0
         self._left: anyio.Event | None = None
 
@@ -24,9 +26,16 @@ class WriteLock:
         if self._turn.locked():
             async with self._turn:
                 pass
-        self._inside += 1
+        self.enter()
 
     async def __aexit__(self, *_exc: object) -> None:
+        self.leave()
+
+    def enter(self) -> None:
+        """Hold the lock in shared mode until `leave`. This is allowed only while `is_exclusive` is false."""
+        self._inside += 1
+
+    def leave(self) -> None:
         self._inside -= 1
         if self._left is not None:
             self._left.set()
@@ -35,8 +44,12 @@ class WriteLock:
     async def exclusive(self) -> AsyncIterator[None]:
         """Hold the lock exclusively."""
         async with self._turn:
-            while self._inside:
-                self._left = anyio.Event()
-                await self._left.wait()
-            self._left = None
-            yield
+            self.is_exclusive = True
+            try:
+                while self._inside:
+                    self._left = anyio.Event()
+                    await self._left.wait()
+                self._left = None
+                yield
+            finally:
+                self.is_exclusive = False

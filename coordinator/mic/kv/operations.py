@@ -240,11 +240,13 @@ class Feed:
             self._next_revision = max(self._next_revision, key_watch.revision + 1)
             return kv_types.Watched(revision=self._next_revision - 1)
         size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
-        with anyio.CancelScope(deadline=deadline) as waiting:
-            await self._space.ceilings.responses.take_turn(self._access.holder, size_bytes, self._cost)
-        if waiting.cancelled_caught:
-            self.pause()
-            return kv_types.Watched(revision=self._next_revision - 1)
+        pace, account = self._space.ceilings.responses, self._access.holder
+        if not pace.try_turn(account, size_bytes, self._cost):
+            with anyio.CancelScope(deadline=deadline) as waiting:
+                await pace.take_turn(account, size_bytes, self._cost)
+            if waiting.cancelled_caught:
+                self.pause()
+                return kv_types.Watched(revision=self._next_revision - 1)
         if reserve is not None:  # until here, the values are the store's own and not copies
             total_bytes = sum(EVENT_BYTES + len(event.item.key) + len(event.item.value) for event in events)
             await reserve(min(total_bytes, limits.KV_PAGE_BYTES))
