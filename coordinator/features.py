@@ -124,6 +124,7 @@ IN_DOCUMENTS: Final = (
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
     *keys(4, "Site.timezone", "Site.bandwidth"),
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
+    *keys(8, "Rollout.replace"),  # it stays in the section, because an older server would ignore the whole label
     *parameters(5, "process", "restart_when", readers=_SERVED),
     *parameters(5, "job", "restart_when"),
     *keys(7, "Document.applications", "Application.templates", "Application.rollout", "Application.window"),

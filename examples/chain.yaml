@@ -13,6 +13,7 @@ applications:                            # each is released on its own, as in `t
   signs:
     variables: {banner: Welcome}
     window: "05:00-07:00"                # instead of the window of the site
+    rollout: {replace: true}             # a new release replaces one that is still in its stages
     templates:
       signs:
         type: process
@@ -23,6 +24,7 @@ applications:                            # each is released on its own, as in `t
           ready: {tcp: 8090}
   shop:
     variables: {tax: "19", version: "1"}     # a site, a server or a role can override these
+    rollout: {replace: true}
     templates:
       shop:
         type: process

@@ -142,7 +142,7 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
             labels = {**site.labels, **{label: value for label, value in moved.items() if value}}
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
-    if rollout is not None and master is not None and _uses_newer_settings(rollout):
+    if rollout is not None and master is not None and _uses_newer_settings(rollout) and not rollout.replace:
         stated = {"keep": rollout.keep} if has_keep and has_only_auto_revert(rollout) else {}
         text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
         labels = {**sites[master].labels, ROLLOUT_LABEL: text}

@@ -75,8 +75,8 @@ class Server:
 class Teams:
     """The coordinator and the branches."""
 
-    def __init__(self):
-        self.world, self.servers, self.documents, self._acks = mic_world.World(), {}, {}, 0
+    def __init__(self, world=None):
+        self.world, self.servers, self.documents, self._acks = world or mic_world.World(), {}, {}, 0
 
     async def open(self, first):
         self.mic, self.tree = await self.world.open()

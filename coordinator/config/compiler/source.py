@@ -287,6 +287,9 @@ class ApplicationRollout(_Struct, frozen=True):
     auto_revert: Annotated[
         bool | msgspec.UnsetType, describe("Whether a failed change is reverted automatically.")
     ] = msgspec.UNSET
+    replace: Annotated[
+        bool | msgspec.UnsetType, describe("Whether a new release replaces the rollout of an earlier one.")
+    ] = msgspec.UNSET
 
 
 class ApplicationSite(_Struct, frozen=True):

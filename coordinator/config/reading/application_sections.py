@@ -75,6 +75,28 @@ def with_sections(base: _Files, other: _Files, wanted: Collection[str]) -> Files
     return result
 
 
+def with_value(files: Files, path: Sequence[str], value: object) -> Files:
+    """Return the files with another value at a path, or without the value if it is `msgspec.UNSET`. The application or
+    the YAML document that contains the value is written anew. Raises `UsageError` if the files lack the application or
+    the site with which the path begins.
+    """
+    for piece in section_index.build(files).pieces:
+        whole = _content(files, piece)
+        if path[1] in (whole.get(path[0]) or {}):
+            parent = whole
+            for key in path[:-1]:
+                parent[key] = dict(parent.get(key) or {})
+                parent = parent[key]
+            parent[path[-1]] = value
+            if value is msgspec.UNSET:
+                del parent[path[-1]]
+            edited = _replace_lines(
+                files, piece.file, piece.start, piece.end, _yaml_document_lines(piece, whole)
+            )
+            return with_sections(files, edited, path[1:2]) if path[0] == KEY else edited
+    raise errors.UsageError(f"the document has no entry {findings.format_path(tuple(path[:2]))}")
+
+
 def as_yaml(name: str, text: str) -> str:
     """Return a JSON file in the form that `with_sections` gives it."""
     files = ((name, text),)

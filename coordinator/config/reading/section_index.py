@@ -109,7 +109,7 @@ def build(files: Files) -> Index:
             hint = "write the name of each application as a key"
             finding = findings.Finding("S01", "error", (KEY,), f"`{KEY}` must be a map", hint)
             raise UnreadableError(at_position(finding, part.position((KEY,))))
-    whole = _join_data(part for _, _, part in parsed)
+    whole = join_data(part for _, _, part in parsed)
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
     return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest), plain.get("grants"))
@@ -122,10 +122,11 @@ def at_position(finding: findings.Finding, position: positions.Position) -> find
 
 def content(files: Files) -> dict[str, Any]:
     """Return the data of a valid document's files, in the form of `data_with_spelling`."""
-    return _join_data(part for _, _, part in parts(files, needs_marks=True))
+    return join_data(part for _, _, part in parts(files, needs_marks=True))
 
 
-def _join_data(parsed: Iterable[merge.ParsedPart]) -> dict[str, Any]:
+def join_data(parsed: Iterable[merge.ParsedPart]) -> dict[str, Any]:
+    """Return the `data_with_spelling` of a document that consists of several YAML documents."""
     whole: dict[str, Any] = {}
     for part in parsed:
         for key, value in data_with_spelling(part).items():

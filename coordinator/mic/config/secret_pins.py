@@ -70,6 +70,29 @@ def pin_from_origins(
     return document_source.wrap_generated(document, ready.texts)
 
 
+def rotated_versions(old: model.Document, new: model.Document) -> dict[str, str]:
+    """Return the new pin of each secret that two documents use in different versions."""
+    before, after = (secret_references.newest_versions(expansion.expand(one)) for one in (old, new))
+    return {name: one.pin for name, one in after.items() if before.get(name, one).pin != one.pin}
+
+
+def repeat_rotations(
+    ctx: context.RequestContext, ready: document_source.Prepared, old: model.Document, new: model.Document
+) -> document_source.Prepared:
+    """Give a document the versions of the secrets that the change from `old` to `new` rotates."""
+    if (
+        old is new
+        or not secret_references.may_be_in(ready.body)
+        or not (rotated := rotated_versions(old, new))
+    ):
+        return ready
+    expanded = expansion.expand(ready.document)
+    pins = {name: one.pin for name, one in secret_references.newest_versions(expanded).items()} | rotated
+    return document_source.with_pins(
+        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue)
+    )
+
+
 def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,

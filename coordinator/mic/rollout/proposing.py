@@ -21,8 +21,19 @@ from coordinator.mic.rollout.actions import engine
 from coordinator.mic.rollout.planning import guards, policy_inputs, strategy
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
-from coordinator.mic.rollout.tracks import overtaking, request, routing
+from coordinator.mic.rollout.tracks import overtaking, precedence, request, routing
 from coordinator.mic.state import migrations, rollout_record
+
+
+class _Course(msgspec.Struct, frozen=True):
+    """How a change relates to the rollout in progress. `request.Proposal` describes the fields."""
+
+    document: document_source.Prepared
+    staged: document_source.Prepared | None = None
+    merged: migrations.Documents | None = None
+    passes: bool = False
+    is_pin_or_rotation: bool = False
+    replaces: bool = False
 
 
 async def propose(
@@ -39,18 +50,16 @@ async def propose(
         requested = await planning.run_in_thread_if_large(
             requested, overtaking.with_former_site_names, ctx, requested
         )
-    passes, restored = (
-        overtaking.bypasses_running_rollout(record, change),
+    course = await _choose_course(ctx, caller, change, requested)
+    document, merged, restored = (
+        course.document,
+        course.merged,
         change.source.revision if change.is_rollback else 0,
     )
-    if not passes and (addition := await overtaking.split_if_only_additive(ctx, caller, change, requested)):
-        (document, staged), merged, passes = addition, None, True
-    else:
-        document, merged, staged = await _merge_with_running(ctx, change, requested, passes=passes)
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
-    change_plan = await _add_context_warnings(ctx, change, document, change_plan)
-    passes = passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
+    change_plan = await _add_context_warnings(ctx, change, course, change_plan)
+    passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
@@ -58,6 +67,8 @@ async def propose(
     facts = msgspec.structs.replace(
         await policy_inputs.situation_for_change(ctx, change, requested.document, change_plan),
         passes_rollout=passes,
+        is_pin_or_rotation=course.is_pin_or_rotation,
+        replaces_release=course.replaces,
         joins_migration=merged is not None,
         is_irreversible=migration_plan is not None
         and any(step.final or step.action for step in migration_plan.steps),
@@ -75,9 +86,43 @@ async def propose(
         way=migration_plan,
         merged=merged,
         passes=passes,
-        staged=staged,
-        amends_staged=change_plan.verdict == "unchanged" and await overtaking.amends_release(ctx, staged),
+        staged=course.staged,
+        amendment=await precedence.describe_amendment(ctx, document, course.staged),
+        is_pin_or_rotation=course.is_pin_or_rotation,
+        replaces=course.replaces,
+        hurried=await precedence.servers_waiting_for_pin(ctx, change),
     )
+
+
+async def _choose_course(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+) -> _Course:
+    """Decide whether a change passes, joins or replaces the rollout in progress. If it does none of these, the guards
+    reject it.
+    """
+    if overtaking.bypasses_running_rollout(ctx.state.latest_rollout.in_progress, change):
+        if await precedence.hurries_staged_pin(ctx, change, requested):
+            return _Course(requested, replaces=True)
+        try:
+            return await _merge_with_running(ctx, change, requested, passes=True)
+        except request.InProgressError:
+            if await precedence.replaces_release(ctx, change, requested):
+                return _Course(requested, replaces=True)
+            raise
+    if documents := await precedence.split_if_pin_or_rotation(ctx, change, requested):
+        return _Course(*documents, passes=True, is_pin_or_rotation=True)
+    if documents := await overtaking.split_if_only_additive(ctx, caller, change, requested):
+        return _Course(*documents, passes=True)
+    if await precedence.replaces_release(ctx, change, requested):
+        return _Course(requested, replaces=True)
+    if ctx.state.latest_rollout.in_progress is None and await precedence.rotation_passes_applications(
+        ctx, change
+    ):
+        return _Course(requested, passes=True, is_pin_or_rotation=True)
+    return await _merge_with_running(ctx, change, requested, passes=False)
 
 
 def _resolve_policy(
@@ -115,13 +160,15 @@ def _resolve_policy(
 async def _add_context_warnings(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
-    document: document_source.Prepared,
+    course: _Course,
     change_plan: transition.Plan,
 ) -> transition.Plan:
     """Add the warnings that depend on the history and on the servers' state."""
     if change.adopted is not None:
         change_plan = transition.plan_adoption(change_plan)
-    warnings = change_plan.warnings
+    document, warnings = course.document, change_plan.warnings
+    if course.replaces and (record := ctx.state.latest_rollout.in_progress) is not None:
+        warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (
             *await undone.warnings(ctx, document, change_plan.difference),
@@ -142,24 +189,22 @@ async def _merge_with_running(
     requested: document_source.Prepared,
     *,
     passes: bool,
-) -> tuple[document_source.Prepared, migrations.Documents | None, document_source.Prepared | None]:
-    """Merge a change with the rollout in progress, if that rollout continues. Return the document to activate, the
-    documents of a migration, and the document of a staged rollout.
-    """
+) -> _Course:
+    """Merge a change with the rollout in progress, if that rollout continues."""
     record = ctx.state.latest_rollout.in_progress
     try:
         if record is not None and _may_merge(record, change, requested):
             merged, document = await merging.merge_change(ctx, requested)
-            return document, merged, None
+            return _Course(document, merged=merged, passes=passes)
         if record is not None and passes and not record.activated and not requested.has_new_source:
             document, staged = await overtaking.separate_from_rollout(
                 ctx, record, requested, (*change.rotations, *requested.generated)
             )
-            return document, None, staged
+            return _Course(document, staged, passes=True)
     except merging.OverlapError as overlap:
         assert record is not None
         raise guards.rollout_conflict_error(record, f", and {overlap.message}") from None
-    return requested, None, None
+    return _Course(requested, passes=passes)
 
 
 def _may_merge(

@@ -18,11 +18,12 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.actions import engine, transaction, undo_notes
+from coordinator.mic.rollout.actions import engine, owed_records, transaction, undo_notes
 from coordinator.mic.rollout.planning import conditions, guards, strategy
 from coordinator.mic.rollout.reports import forecast
 from coordinator.mic.rollout.tracks import composition, request, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
+from coordinator.propagation.protocol import restarts
 from coordinator.support import trace_context, wording
 
 MIGRATION_ID_BYTES = 3
@@ -39,12 +40,9 @@ class BuiltChange(msgspec.Struct, frozen=True):
     response: base.Applied
 
 
-def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
-    """Return the record of the proposed rollout. Raises the errors of `strategy.with_steps` if the stages do not
-    fit the change.
-    """
+def _record_without_steps(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
     change, state = proposal.request, ctx.state
-    record = rollout_record.Record(
+    return rollout_record.Record(
         id="",
         author=proposal.caller.name,
         message=change.message,
@@ -56,6 +54,13 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         confirmation=rollout_record.Confirmation() if proposal.policy.confirm_s else None,
         applications=change.applications,
     )
+
+
+def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
+    """Return the record of the proposed rollout. Raises the errors of `strategy.with_steps` if the stages do not
+    fit the change.
+    """
+    change, state, record = proposal.request, ctx.state, _record_without_steps(ctx, proposal)
     if not proposal.migration_steps:
         is_urgent = change.is_rollback or change.options.urgent or proposal.policy.forced
         return strategy.with_steps(
@@ -86,29 +91,52 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
     if running is not None and (proposal.merged is not None or proposal.repeats_staged_rollout):
         return BuiltChange(txn, await _join_running_rollout(txn, running, proposal))
     if proposal.is_unchanged:
-        if running is not None and change.options.replace:
-            engine.supersede(txn, running, None)
-        if _opens_window(ctx, proposal):
-            engine.bypass_windows(txn)
-        return BuiltChange(
-            txn, base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
-        )
+        return BuiltChange(txn, _repeat_active_document(txn, proposal))
     if proposal.passes:
-        if running is None:
-            await engine.activate_without_rollout(txn, revision, proposal.policy)
-        else:
-            txn.save(await engine.overtake_rollout(txn, running, revision, proposal.policy, proposal.staged))
-        state = txn.state
-        traceparent = trace_context.rollout_header(proposal.caller.trace, state.rollout)
-        response = base.Applied(state.version, document.digest, state.rollout, False, traceparent=traceparent)
-        return BuiltChange(txn, response)
-    if running is not None:
+        return BuiltChange(txn, await _pass_rollout(txn, proposal, revision))
+    if running is not None and proposal.replaces and running.activated:
+        owed_records.continue_as_owed(txn, running)
+    elif running is not None:
         engine.supersede(txn, running, document)
     if change.prepare_only:
         return BuiltChange(txn, await _prepare(txn, revision))
     record = await _begin(txn, proposal, revision)
     await planning.yield_if_large(document)
     return BuiltChange(txn, response_for(proposal.caller, record, txn.state.rollout))
+
+
+def _repeat_active_document(txn: transaction.Transaction, proposal: request.Proposal) -> base.Applied:
+    """Handle a request that brings no new revision. It can still end a rollout, or the wait for a window."""
+    ctx, state = txn.ctx, txn.ctx.state
+    if proposal.running is not None and proposal.ends_rollout:
+        engine.supersede(txn, proposal.running, None)
+    if _opens_window(ctx, proposal):
+        engine.bypass_windows(txn)
+    if proposal.hurried:
+        txn.detail = f"revision {state.last_change.revision}: made urgent"
+        engine.hurry_servers(txn, proposal.hurried, proposal.policy, restarts.URGENT)
+    return base.Applied(
+        state.version, proposal.document.digest, state.rollout, unchanged=not proposal.hurried
+    )
+
+
+async def _pass_rollout(
+    txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.NewRevision
+) -> base.Applied:
+    running, policy = proposal.running, proposal.policy
+    if running is None:
+        await engine.activate_without_rollout(txn, revision, policy)
+    else:
+        txn.save(
+            await engine.overtake_rollout(txn, running, revision, policy, proposal.staged, proposal.amendment)
+        )
+    if proposal.is_pin_or_rotation and revision.difference.roles and not policy.is_plain:
+        owed_records.watch_passing_change(txn, _record_without_steps(txn.ctx, proposal))
+    state = txn.state
+    traceparent = trace_context.rollout_header(proposal.caller.trace, state.rollout)
+    return base.Applied(
+        state.version, revision.document.digest, state.rollout, False, traceparent=traceparent
+    )
 
 
 async def forecast_of(
@@ -282,9 +310,8 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     if (
         proposal.is_unchanged
         and proposal.request.options.urgent
-        and (proposal.running or pending.restarts_by_server(txn.ctx))
+        and (hint := _hint_to_hurry(txn.ctx, proposal))
     ):
-        hint = "to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
         yield f"--urgent found nothing to change; {guards.scope_hint_to_application(hint, txn.ctx.track)}"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.site_by_server(proposal.document.document).keys() - enrolled.keys()):
@@ -299,6 +326,17 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         yield "the --confirm timer keeps running while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
         yield "the --confirm timer expires before the last stage begins, so confirm while the stages are running"
+
+
+def _hint_to_hurry(ctx: context.RequestContext, proposal: request.Proposal) -> str:
+    """Return how to hurry the waiting change that an urgent request has merely repeated, if a change is waiting."""
+    if proposal.hurried:
+        return ""
+    if proposal.staged is not None and proposal.requested.digest != proposal.document.digest:
+        return "to start the staged release itself now, without its stages, add --replace"
+    if any(one.conditions.period for one in pending.restarts_by_server(ctx).values()):
+        return "to start all waiting changes now, run `tiercast rollout resume --now`"
+    return ""
 
 
 def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:

@@ -89,6 +89,11 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     """The origin of each setting, by its name in the `rollout` section."""
 
     @property
+    def has_replaced(self) -> bool:
+        """Whether the setting `replace` has let the change end the rollout of an earlier release."""
+        return "replace" in self.origins
+
+    @property
     def is_plain(self) -> bool:
         return not (self.stages or self.window or self.confirm_s or self.auto_revert)
 
@@ -309,6 +314,8 @@ def advance_step(record: Record) -> Record:
     record = msgspec.structs.replace(record, step=record.step + 1, retried=False)
     if record.current is not None and Precondition.APPROVAL in record.current.preconditions:
         reason = "all listed stages are healthy, and the remaining servers need your approval"
+        if not (passed := record.steps[record.step - 1]).servers:
+            reason = f"no server of stage {passed.stage} has tested the release, so the remaining servers need your approval"
         return with_state(record, State.PAUSED, reason)
     return record
 

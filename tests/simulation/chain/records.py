@@ -60,6 +60,8 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
         if f"--{name}" in self.words:
             rest = self.words[self.words.index(f"--{name}") + 1 :]
             return rest[0] if rest and not rest[0].startswith("--") else True
+        if name == "replace":  # the setting has an effect only if the plan says so
+            return "this change replaces" in self.output or None
         is_hurried = "--now" in self.words or "--urgent" in self.words
         if (is_hurried and name != "keep-per") or self.kind not in {"apply", "rotate"}:
             return None

@@ -32,7 +32,7 @@ KEYS = {
     "Grant": _all(UNUSED, "users keys"),
     "ApplicationSite": _all(STEP, "variables"),
     "ApplicationRollout": {
-        **_all(STEP, "stages stage_time keep keep_per auto_revert"),
+        **_all(STEP, "stages stage_time keep keep_per auto_revert replace"),
         **_all(UNUSED, "by window"),
     },
     "Receiver": {
@@ -54,6 +54,7 @@ KEYS = {
         "by": ("site", "server"),
         "window": ("22:00-05:00",),
         "auto_revert": (True,),
+        "replace": (True,),
         "stage_time": STEP,
     },
     "Site": {

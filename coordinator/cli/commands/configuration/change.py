@@ -96,7 +96,7 @@ class ChangeSubmitter:
         self._choice = choice
         self._whole = whole
         self._confirm_s = 0.0
-        self._leaves_waiting = False
+        self._leaves_waiting = self._is_urgent = False
         self._began: float | None = None
         """The monotonic time at which a rollout with several steps began."""
         self._applications: tuple[str, ...] = ()
@@ -127,7 +127,8 @@ class ChangeSubmitter:
     def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
         self._confirm_s = request.get("confirm_s", 0.0)
-        self._leaves_waiting = bool(request.get("urgent") or request.get("skip_frozen"))
+        self._is_urgent = bool(request.get("urgent"))
+        self._leaves_waiting = self._is_urgent or bool(request.get("skip_frozen"))
         if "to" not in request and rollout_options.has_only_keep(request):
             self._require_keep_support(path, request, named)
         if (
@@ -387,7 +388,7 @@ class ChangeSubmitter:
             for_window=_has_explicit_timeout(),
             leaves_waiting=self._leaves_waiting and not applied.unchanged,
             for_interrupted=not applied.unchanged,
-            for_change=not applied.unchanged,
+            for_change=self._is_urgent or not applied.unchanged,
             is_quiet=True,
         )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)

@@ -3,7 +3,7 @@
 Both the request that starts a rollout and the controller that continues it use these actions.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import msgspec
 
@@ -17,11 +17,12 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout.actions import transaction, undo_notes
 from coordinator.mic.rollout.planning import (
     conditions,
     faults,
+    owed_releases,
     policy_inputs,
     replicas,
     strategy,
@@ -120,6 +121,39 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
         for earlier in record.earlier_revisions if txn.ctx.applications else ():
             if behind := [one for one in canaries if _canary_may_run_revision(txn.ctx, one, earlier, record)]:
                 _add_pending(txn, objects.PendingChange(earlier, undo, withdrawn=True), behind)
+    _hurry_undo(txn, record, {targets[server].name for server in canaries})
+
+
+def _hurry_undo(txn: transaction.Transaction, record: Record, affected: Collection[names.ServerName]) -> None:
+    """Keep the window of a change that has passed a rollout from delaying the undo of that rollout. A server runs one
+    whole revision, so an `affected` server that has started the rollout's change starts the other change too.
+    """
+    ctx, view = txn.ctx, txn.ctx.convergence
+    if not record.first_revision or ctx.state.latest_rollout.in_progress is None:
+        return
+    started = owed_releases.started_servers(view, record).intersection(affected)
+    delayed = {
+        view.targets[server].name
+        for server, restart in pending.restarts_by_server(ctx).items()
+        if restart.conditions.period and view.targets[server].name in started
+    }
+    hurry_servers(txn, delayed, record.policy, restarts.IMMEDIATE)
+
+
+def hurry_servers(
+    txn: transaction.Transaction,
+    servers: Collection[names.ServerName],
+    policy: rollout_record.Policy,
+    kind: str,
+) -> None:
+    """Let some servers start the active revision outside their window, together with the servers that share a waiting
+    rotation with them.
+    """
+    if servers:
+        everyone = {*servers, *rotations.servers_pulled_into_rotation(txn.ctx, servers)}
+        in_turn = objects.RestartConditions("", policy.keep, policy.keep_per, kind)
+        ids = (server for server, entry in txn.ctx.convergence.targets.items() if entry.name in everyone)
+        _add_pending(txn, objects.PendingChange(txn.state.last_change.revision, in_turn), ids)
 
 
 def _canary_may_run_revision(
@@ -164,6 +198,9 @@ async def _activate(
     txn: transaction.Transaction, record: Record, revision: transaction.NewRevision
 ) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
+    txn.set_owed(
+        tuple(one for one in txn.state.latest_rollout.owed if not owed_releases.is_replaced_by(one, record))
+    )
     restart_policy = conditions.restart_policy_for_activation(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), restart_policy)
     _record_keep_in_history(txn, record.policy)
@@ -204,13 +241,17 @@ async def activate_without_rollout(
     *,
     undone: int = 0,
     staged: int = 0,
+    on_canaries: tuple[diff.RoleChange, ...] = (),
 ) -> None:
     """Activate a revision that has no rollout record of its own.
 
-    `conditions.restart_policy_for_activation` describes `undone` and `staged`.
+    `conditions.restart_policy_for_activation` describes `undone` and `staged`. `on_canaries` are the roles that change
+    only because their servers run the staged revision.
     """
     number = txn.next_version(revision.document.digest).revision
     document, difference = revision.document.document, revision.difference
+    if on_canaries:
+        difference = msgspec.structs.replace(difference, roles=(*difference.roles, *on_canaries))
     announced = replicas.keep_breaches_of_change(txn.ctx, document, difference, policy)
     change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
@@ -228,6 +269,7 @@ async def overtake_rollout(
     revision: transaction.NewRevision,
     policy: rollout_record.Policy,
     staged: document_source.Prepared | None,
+    amendment: request.Amendment | None = None,
 ) -> Record:
     """Activate a change that passes the rollout in progress. Return the record of that rollout, which continues where it
     was.
@@ -239,17 +281,48 @@ async def overtake_rollout(
     if staged is not None:
         txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
     restart_policy = txn.target.restart_policy
-    await activate_without_rollout(txn, revision, policy, staged=0 if staged is None else old)
+    on_canaries: tuple[diff.RoleChange, ...] = ()
+    if amendment is not None:
+        on_canaries = _changes_on_canaries(txn.ctx, record, amendment.difference, revision.difference)
+        record = strategy.without_canaries(txn.ctx, record, amendment.excluded)
+    await activate_without_rollout(
+        txn, revision, policy, staged=0 if staged is None else old, on_canaries=on_canaries
+    )
     if restart_policy is not None:
         txn.change_restart_policy(hold=restart_policy.hold, exempt=restart_policy.exempt)
     if staged is None:
-        return renumbering.renumber_activated_rollout(
+        record = renumbering.renumber_activated_rollout(
             txn.ctx, record, txn.state.version, revision.document.digest, txn.state.rollout
         )
-    detail = txn.detail
-    record = await _restage_with_new_revision(txn, record, staged, early)
-    txn.detail = f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
+    else:
+        detail = txn.detail
+        record = await _restage_with_new_revision(txn, record, staged, early)
+        txn.detail = (
+            f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
+        )
+    if (hold := owed_releases.hold_for_passing_changes(txn.ctx, txn.state, record)) is not None:
+        txn.change_restart_policy(hold=hold.union(owed_releases.required_hold(txn.ctx, txn.state)))
     return record
+
+
+def _changes_on_canaries(
+    ctx: context.RequestContext, record: Record, of_staged: diff.Difference, of_active: diff.Difference
+) -> tuple[diff.RoleChange, ...]:
+    """Return the roles that a change alters only in the staged document, on the servers that may have started it."""
+    view, known = ctx.convergence, {one.role for one in of_active.roles}
+    canaries = owed_releases.started_servers(view, record).union(
+        entry.name
+        for server, entry in view.targets.items()
+        if not view.facts[server].links and view.expected.is_reached_by_staged_rollout(server)
+    )
+    return tuple(
+        one
+        for one in of_staged.roles
+        if one.old
+        and one.old.server in canaries
+        and one.role in ctx.state.expanded.roles
+        and one.role not in known
+    )
 
 
 async def _restage_with_new_revision(
@@ -403,6 +476,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
                     txn.state, withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
                 )
             )
+        _hurry_undo(txn, record, change_plan.difference.affected_servers)
         issued -= 1
     txn.add_event(record, State.ABORTED, reason)
     record = rollout_record.mark_aborted(record, reason)

@@ -128,7 +128,7 @@ def _check_artifacts_exist(ctx: context.RequestContext, proposal: request.Propos
 
 def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     record = proposal.running
-    if record is None or proposal.request.options.replace:
+    if record is None or proposal.ends_rollout:
         return
     if proposal.passes:
         if proposal.plan.refusals:
@@ -161,7 +161,9 @@ def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request
         () if change.options.replace else routing.concurrent_rollouts(ctx, change.applications).items()
     ):
         if not record.activated:
-            is_rewritten = name in change.sections - {composition.SHARED} or not change.sections
+            is_rewritten = name in change.sections - {composition.SHARED} or not (
+                change.sections or change.rotations
+            )
             is_allowed = (
                 proposal.passes and not is_rewritten and composition.all_have_sources(proposal.document)
             )
@@ -170,7 +172,8 @@ def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request
         else:
             own = application_changes.restrict_difference(proposal.plan.difference, (name,), *documents)
             only_adds = all(one.action is diff.RoleAction.START for one in own.roles)
-            is_allowed = record.is_replaceable or only_adds or change.options.urgent or change.is_rollback
+            passes = only_adds or change.options.urgent or proposal.is_pin_or_rotation
+            is_allowed = record.is_replaceable or passes or change.is_rollback
         if not is_allowed:
             error = rollout_conflict_error(
                 record, ", and this change needs a joint release with that application"

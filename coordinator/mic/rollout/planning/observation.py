@@ -80,6 +80,7 @@ class Observer:
             confirm_by=progress.confirm_by,
             hold=None if restart_policy is None else restart_policy.hold,
             owed_hold=owed_releases.required_hold(ctx, ctx.state),
+            narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
         )
         if not ctx.settled:
             return observed
@@ -256,10 +257,12 @@ def _verdict(
     facts = view.facts[server]
     if server in view.in_maintenance or view.keeps_newer_revision(server):
         return faults.ServerVerdict(_Health.MAINTENANCE)
-    if facts.links and view.is_waiting_for_window(
-        server
-    ):  # a role that has failed on the earlier revision is no fault of the new one
-        return faults.ServerVerdict(_Health.WAITING)
+    if facts.links and view.is_waiting_for_window(server):
+        # A failure on an earlier revision counts only if that revision has the release, and the wait is for a later change.
+        own = attribution.verdict(server, now) if attribution.has_started(server) else None
+        return (
+            own if own is not None and own.health is _Health.FAILED else faults.ServerVerdict(_Health.WAITING)
+        )
     if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
         if view.expected.is_reached_by_staged_rollout(server) and not attribution.has_started(
             server

@@ -20,7 +20,7 @@ from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation import convergence
-from coordinator.propagation.protocol import objects, restarts
+from coordinator.propagation.protocol import effective, objects, restarts
 
 KEPT = 16  # a branch that stays offline for months must not keep a record of every release alive
 
@@ -103,9 +103,29 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
         result.update(
             server
             for server in servers
-            if view.targets[server].site not in begun and server not in record.exempt
+            if view.targets[server].site not in begun
+            and server not in record.exempt
+            and not _gets_replacement(state, record, server, view.targets[server].site)
         )
     return frozenset(result)
+
+
+def is_replaced_by(record: Record, successor: Record) -> bool:
+    """Return whether a halted release holds no server back from a later release, because of the setting `replace`."""
+    return (
+        record.is_halted
+        and successor.policy.has_replaced
+        and record.own_revision < successor.first_version.revision
+    )
+
+
+def _gets_replacement(
+    state: mic_state.State, record: Record, server: names.ServerId, site: names.SiteName
+) -> bool:
+    staged, target = state.latest_rollout.staged, state.content.target
+    if staged is None or target is None or not is_replaced_by(record, staged):
+        return False
+    return effective.is_reached_by_staged_rollout(target.content, server, site)
 
 
 def required_hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldServers:
@@ -114,6 +134,36 @@ def required_hold(ctx: context.RequestContext, state: mic_state.State) -> object
     if len(servers) > limits.EARLY_SERVERS:
         return objects.HeldServers(everyone=True)
     return objects.HeldServers(servers=tuple(sorted(servers)))
+
+
+def hold_for_passing_changes(
+    ctx: context.RequestContext, state: mic_state.State, record: Record
+) -> objects.HeldServers | None:
+    """Return the hold of a halted rollout in progress that lets the changes which have passed it use their windows. It
+    covers only the sites at which a server would start the rollout's own change, because the servers of a site follow
+    each other to a new secret. Return None if no such change is waiting.
+    """
+    view, target = ctx.convergence, state.content.target
+    if not (record.is_halted and record.first_revision and record.policy.window) or target is None:
+        return None
+    first_passing = 1 + (record.own_revision if record.activated else record.first_revision)
+    if not any(
+        owed.change.conditions.period and first_passing <= owed.change.revision <= state.version.revision
+        for owed in pending.drop_started(ctx, pending.changes_of(ctx, state))
+    ):
+        return None
+    started = started_servers(view, record)
+    entries = {server: view.targets[server] for server in record.servers if server in view.targets}
+    may_finish = record.policy.by_site and record.state is State.PAUSED
+    begun = {entry.site for entry in entries.values() if may_finish and entry.name in started}
+    sites = {
+        entry.site
+        for server, entry in entries.items()
+        if entry.name not in started
+        and (record.activated or effective.is_reached_by_staged_rollout(target.content, server, entry.site))
+    } - begun
+    servers = sorted(server for server, entry in view.targets.items() if entry.site in sites)
+    return None if len(servers) > limits.EARLY_SERVERS else objects.HeldServers(servers=tuple(servers))
 
 
 def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.RestartPolicy | None:

@@ -1,6 +1,6 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
@@ -106,6 +106,28 @@ def with_steps(
         promoted=windows.promoted_servers(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
     )
+
+
+def without_canaries(
+    ctx: context.RequestContext, record: Record, excluded: Collection[names.ServerName]
+) -> Record:
+    """Move the servers that can no longer test a release from the unfinished stages to the last one. If that empties a
+    stage, the next one needs an operator's approval.
+    """
+    ids = {server for server, entry in ctx.convergence.targets.items() if entry.name in excluded}
+    steps, moved = list(record.steps), list[names.ServerId]()
+    for index in range(record.step, len(steps) - 1):
+        step, following = steps[index], steps[index + 1]
+        moved += (server for server in step.servers if server in ids)
+        steps[index] = msgspec.structs.replace(
+            step, servers=tuple(one for one in step.servers if one not in ids)
+        )
+        has_followers = not all(ids.issuperset(later.servers) for later in steps[index + 1 :])
+        if step.servers and not steps[index].servers and has_followers:
+            preconditions = tuple(dict.fromkeys((Precondition.APPROVAL, *following.preconditions)))
+            steps[index + 1] = msgspec.structs.replace(following, preconditions=preconditions)
+    steps[-1] = msgspec.structs.replace(steps[-1], servers=(*steps[-1].servers, *moved))
+    return msgspec.structs.replace(record, steps=tuple(steps))
 
 
 def _preconditions(

@@ -41,6 +41,7 @@ def for_restarts(
     if proposal is not None:
         omitted = strategy.migration_warnings(ctx, proposal.policy, proposal.migration_steps)
         yield from (forecast.Note(STAGES, message) for message in omitted)
+        yield from (forecast.Note(STAGES, message) for message in _emptied_stage_notes(after, proposal))
     yield from _older_agent_notes(moved)
     yield from _postponing_program_notes(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
@@ -146,6 +147,8 @@ def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterat
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
         yield f"the staged rollout of revision {running.first_version.revision} continues, and includes this change"
+        if proposal.amendment is not None and proposal.amendment.excluded:
+            yield f"these servers no longer get the whole release: {wording.listing(sorted(proposal.amendment.excluded))}"
     elif proposal.migration_steps and policy.stages:
         yield "each step is rolled out in stages if its changes allow that"
     elif (
@@ -158,6 +161,19 @@ def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterat
             yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
     if policy.origins.get("stage_time") == "option" and not (policy.stages or policy.auto_revert):
         yield "--stage-time has no effect, because the change has neither stages nor --auto-revert"
+
+
+def _emptied_stage_notes(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
+    old, new = proposal.running, after.latest_rollout.staged
+    if proposal.amendment is None or old is None or new is None:
+        return
+    for earlier, step, following in zip(old.steps, new.steps, new.steps[1:], strict=False):
+        if (
+            earlier.servers
+            and not step.servers
+            and rollout_record.Precondition.APPROVAL in following.preconditions
+        ):
+            yield f"no server of stage {step.stage} tests the release any more, so the rollout pauses before stage {following.stage}"
 
 
 def _auto_revert_notes(record: rollout_record.Record) -> Iterator[str]:

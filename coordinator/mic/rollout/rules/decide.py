@@ -163,6 +163,8 @@ class Observed(msgspec.Struct, frozen=True):
     """The servers that are held for earlier releases, which this rollout must not let go."""
     already_failing: tuple[names.RoleName, ...] | None = None
     """The current value for `Record.already_failing`, or None if the servers have not been observed."""
+    narrowed_hold: objects.HeldServers | None = None
+    """The servers that a halted rollout holds while a change that has passed it waits for a window."""
 
 
 class OwedFailure(msgspec.Struct, frozen=True):
@@ -232,6 +234,8 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
     held back during a pause, after a failure and during a freeze. However, a paused rollout by site may finish the
     sites that it has begun. At other times, only the queued servers that run release 0.3.0 are held back.
     """
+    if observed.narrowed_hold is not None:
+        return observed.narrowed_hold
     stage = frozenset(_current_step_servers(record))
     due = [
         server

@@ -65,7 +65,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     site_windows: frozenset[str] = frozenset()
     """The window of each affected site, if any site of the active or the new document has its own window."""
     passes_rollout: bool = False
-    """Whether the change is urgent or alters no existing role, and the rollout in progress continues."""
+    """Whether the change takes effect while the rollout in progress continues."""
     joins_migration: bool = False
     """Whether the change is merged into the migration in progress."""
     needs_migration: bool = False
@@ -79,6 +79,10 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change is a rollback to a revision with a release that is waiting, and that no server has started."""
     implies_keep: bool = False
     """Whether `auto_revert` alone puts `keep` in force, as it did in release 0.5.0."""
+    is_pin_or_rotation: bool = False
+    """Whether the change passes the rollout as an owed release, which can be reverted."""
+    replaces_release: bool = False
+    """Whether the change replaces the rollout in progress without the option `--replace`."""
 
 
 AT_REST = Situation()
@@ -163,8 +167,9 @@ def resolve(
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
     stages = _resolve_stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
     is_gradual = bool(stages.value or window.value)
+    has_lost_stages = situation.is_pin_or_rotation and stages.origin is PolicyValueSource.KIND
     keep, keep_per = (
-        _resolve_keep(given, is_gradual=is_gradual),
+        _resolve_keep(given, is_gradual=is_gradual or has_lost_stages),
         _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2),
     )
     stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
@@ -192,6 +197,11 @@ def resolve(
             "window": window.origin,
             "confirm": PolicyValueSource.OPTION if options.confirm_s else PolicyValueSource.DEFAULT,
             "auto_revert": auto_revert.origin,
+            **(
+                {"replace": PolicyValueSource.DOCUMENT}
+                if situation.replaces_release and given.section.replace
+                else {}
+            ),
         },
     )
 
@@ -336,7 +346,8 @@ def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:
     if given.options.auto_revert:
         return _Setting(value=True, origin=PolicyValueSource.OPTION)
     situation = given.situation
-    cannot_revert = situation.passes_rollout or situation.joins_migration or situation.is_irreversible
+    has_no_record = situation.passes_rollout and not situation.is_pin_or_rotation
+    cannot_revert = has_no_record or situation.joins_migration or situation.is_irreversible
     override = PolicyValueSource.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
 

@@ -283,7 +283,7 @@ async def combined_staged_document(
     moved = {name for record in others for name in release_applications(ctx, record)}
     with_shared = any(record.changes_shared_part for record in others)
     try:
-        return await plan.compute_cached(
+        combined = await plan.compute_cached(
             ctx,
             "prepared document",
             (own and (own.digest, own.texts), change[1].digest, moved),
@@ -296,3 +296,7 @@ async def combined_staged_document(
             f"the change conflicts with the staged release of {wording.listing(sorted(moved))}: {overlap.message}",
             hint="wait for that release to end, or undo it with `tiercast rollout abort`",
         ) from None
+    # The roles of the staged releases come from their old revision, which lacks a rotation that passes them.
+    return await plan.run_in_thread_if_large(
+        combined, secret_pins.repeat_rotations, ctx, combined, active.document, (own or active).document
+    )

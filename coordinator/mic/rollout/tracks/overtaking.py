@@ -1,5 +1,5 @@
-"""Separates a change from the rollout in progress that it passes. A change passes if it is urgent, or if it alters
-no existing role.
+"""Separates a change from the rollout in progress that it passes. A change passes if it is urgent, if it alters
+no existing role, or if `precedence` recognises it as a pin or a rotation.
 
 A server runs one whole revision, so the change goes into two documents: the one that becomes active now, and the one
 that the rollout continues with. The user may have based the change on either of them.
@@ -27,7 +27,7 @@ from coordinator.mic.config import document_source, kept_source, plan, secret_pi
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import composition, request, routing
+from coordinator.mic.rollout.tracks import composition, pins, request, routing
 from coordinator.mic.secrets import records as secret_records
 from coordinator.mic.secrets import revisions, versions
 from coordinator.mic.state.rollout_record import Record
@@ -139,8 +139,11 @@ async def separate_from_rollout(
     result, overlap = await plan.run_in_thread_if_large(
         requested, merge.merge_with_conflicts, active.document, staged.document, active.document, requested.document
     )  # fmt: skip
-    now = await _merge_and_compile_sources(ctx, staged, active, requested)
-    later = await _merge_and_compile_sources(ctx, active, staged, requested)
+    pinned = await pins.add_to_both(ctx, active, staged, requested)
+    now, later = pinned or (
+        await _merge_and_compile_sources(ctx, staged, active, requested),
+        await _merge_and_compile_sources(ctx, active, staged, requested),
+    )
     if (
         now is None
         and later is not None
@@ -174,8 +177,11 @@ async def separate_from_rollout(
                 "this change moves values that the rollout modifies into an application"
             )
     await merging.check_groups(ctx, now.document, later.document)
+    warnings = (
+        one for one in requested.warnings if not pinned or one.message != document_source.SOURCE_NOT_STORED
+    )
     now = msgspec.structs.replace(
-        await secret_pins.pin_secrets(ctx, now, rotations), warnings=requested.warnings
+        await secret_pins.pin_secrets(ctx, now, rotations), warnings=tuple(warnings)
     )
     later = await plan.run_in_thread_if_large(
         later, document_source.with_release_of, ctx, later, staged.document
@@ -183,18 +189,6 @@ async def separate_from_rollout(
     return now, await plan.run_in_thread_if_large(
         later, secret_pins.pin_from_origins, ctx, later, (now.document, staged.document), rotations
     )
-
-
-async def amends_release(ctx: context.RequestContext, later: _Prepared | None) -> bool:
-    """Return whether `later`, the new document of an application's staged release, has other roles than its current one."""
-    record = ctx.state.latest_rollout.staged
-    if later is None or record is None or not ctx.applications:
-        return False
-    staged = await composition.staged_document(ctx, record)
-    difference = await plan.run_in_thread_if_large(
-        later, diff.difference, staged.document, later.document, ctx.catalogue
-    )
-    return bool(difference.roles)
 
 
 def _overlapping_role_values(
@@ -287,7 +281,14 @@ async def documents_undoing_owed_release(
         document, cause = None, "a migration or an unconfirmed change is in progress"
     elif document is not None and running is not None and not running.activated:
         try:
-            document, staged = await separate_from_rollout(ctx, running, document, ())
+            undo = (
+                ctx.state.document,
+                document.document,
+            )  # the separation keeps the active versions of secrets
+            document, staged = [
+                await plan.run_in_thread_if_large(one, secret_pins.repeat_rotations, ctx, one, *undo)
+                for one in await separate_from_rollout(ctx, running, document, ())
+            ]
         except merging.OverlapError as overlap:
             document, cause = None, overlap.message
     if document is None or document.digest == ctx.state.content.digest:

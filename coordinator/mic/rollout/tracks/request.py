@@ -7,7 +7,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.apitypes import stages as stage_types
-from coordinator.config.changes import removal_guard, transition
+from coordinator.config.changes import diff, removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
@@ -82,6 +82,15 @@ def replacement_request(change: ChangeRequest, application: str) -> ChangeReques
     )
 
 
+class Amendment(msgspec.Struct, frozen=True):
+    """What a change does to the staged release that it passes."""
+
+    difference: diff.Difference
+    """The difference between the old and the new document of the release."""
+    excluded: frozenset[names.ServerName]
+    """The servers that no longer get the whole release, so that they cannot test it."""
+
+
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """A planned change that has not been checked or committed yet."""
 
@@ -100,13 +109,30 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     merged: migrations.Documents | None = None
     """The documents of the migration in progress, with this change included."""
     passes: bool = False
-    """Whether the change leaves the rollout in progress running, because it is urgent or alters no existing role."""
+    """Whether the change leaves the rollout in progress running, because it is urgent, a pin or a rotation, or because
+    it alters no existing role.
+    """
     staged: document_source.Prepared | None = None
     """The document of the staged rollout that the change passes, with this change included."""
-    amends_staged: bool = False
-    """Whether the change leaves the active document as it is, and alters the roles of the staged release that it passes.
-    Pinning a site to the version that it still runs is such a change.
-    """
+    amendment: Amendment | None = None
+    is_pin_or_rotation: bool = False
+    """Whether the change passes as a pin or a rotation. It then keeps its window and its automatic revert."""
+    replaces: bool = False
+    """Whether the change ends the rollout in progress without `--replace`; see `precedence`."""
+    hurried: frozenset[names.ServerName] = frozenset()
+    """The servers that stop waiting for their window, because an urgent request repeats the pin that they owe."""
+
+    @property
+    def amends_staged(self) -> bool:
+        """Whether the change leaves the active document as it is, and alters only the staged release that it passes.
+        Pinning a site to the version that it still runs is such a change.
+        """
+        return self.plan.verdict == "unchanged" and self.amendment is not None
+
+    @property
+    def ends_rollout(self) -> bool:
+        """Whether the change ends the rollout in progress, whatever state that rollout is in."""
+        return self.replaces or self.request.options.replace
 
     @property
     def is_unchanged(self) -> bool:
@@ -129,13 +155,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         starts, and the caller waits for the existing rollout.
         """
         running = self.running
-        if (
-            running is None
-            or running.activated
-            or running.migration
-            or self.request.options.replace
-            or self.passes
-        ):
+        if running is None or running.activated or running.migration or self.ends_rollout or self.passes:
             return False
         is_same = self.request.repeats_rollout or running.steps[0].digest == self.document.digest
         return is_same and bool(self.policy.stages or self.policy.window)

@@ -19,7 +19,7 @@ from coordinator.mic.config import document_source, kept_source, plan, secret_pi
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import composition, lost_source, request, scopes
+from coordinator.mic.rollout.tracks import composition, lost_source, pins, request, scopes
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
@@ -84,6 +84,8 @@ async def _divide(
         await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
     )
     if pinned.digest == active.digest:
+        if pin := await _part_for_pin(ctx, change, new, active):
+            return [pin]
         return await _parts_for_unchanged_request(ctx, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
     restored = 0 if restored and history.was_never_active(ctx, restored) else restored
@@ -245,6 +247,34 @@ async def _without_staged(
     return requested, []
 
 
+async def _part_for_pin(
+    ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
+) -> ReleasePart | None:
+    """Return the part for a pin that alters no active role, on the track of the staged release that it may alter. Raises
+    `ConflictError` if it may alter several.
+    """
+    staged = {name: one.staged for name, one in ctx.state.tracks.items() if one.staged is not None}
+    if not staged or change.kind is not policy.Kind.APPLY or change.options.replace:
+        return None
+    edits = await pins.find_edits(active.texts, active.texts, document.texts)
+    sections = frozenset(path[1] if path[0] == "applications" else _SHARED for path in edits)
+    concerned = [
+        (name, record)
+        for name, record in staged.items()
+        if _SHARED in sections or not sections.isdisjoint(composition.release_applications(ctx, record))
+    ]
+    if len(concerned) > 1:
+        raise errors.ConflictError(
+            "the variables that the change sets for single sites can alter the staged releases of several applications",
+            hint="set each variable under the `sites` of its application, and apply that section with --app",
+        )
+    if not concerned:
+        return None
+    name, record = concerned[0]
+    change = msgspec.structs.replace(change, applications=record.applications, sections=sections)
+    return ReleasePart(tracks.context_for_track(ctx, name, record.applications), change, document)
+
+
 async def _parts_for_unchanged_request(
     ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, repeated: list[Record]
 ) -> list[ReleasePart]:
@@ -259,6 +289,10 @@ async def _parts_for_unchanged_request(
         views = [tracks.context_for_track(ctx, change.application)]
     elif change.options.at_once or change.options.replace:
         views = [one for one in tracks.busy_contexts(ctx) if one.track or one.state.latest_rollout.unfinished]
+    elif change.options.urgent and (last := ctx.state.rollouts.get(ctx.state.rollout)) is not None:
+        views = [
+            tracks.context_for_track(ctx, name) for name in last.applications if len(last.applications) == 1
+        ]
     else:
         views = []
     taken = {part.ctx.track for part in result}

@@ -4,6 +4,7 @@ A scope is derived from the documents of a revision and of its parent, so the st
 """
 
 import functools
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import names
@@ -17,6 +18,7 @@ from coordinator.mic.state import state as mic_state
 _Value = tuple[str, str, int]
 """A template or a role, the path of a value in it, and the position of an item if the value is a list."""
 _WHOLE = -1
+_SHORTENED = -2  # stands for the items that a list has lost
 
 
 class Scope:
@@ -102,9 +104,21 @@ class Scope:
 
 def _changed_list_indexes(change: diff.Change) -> list[int]:
     old, new = change.old, change.new
-    if isinstance(old, list | tuple) and isinstance(new, list | tuple) and len(old) == len(new):
+    if not (isinstance(old, list | tuple) and isinstance(new, list | tuple)):
+        return [_WHOLE]
+    if len(old) == len(new):
         return [index for index, items in enumerate(zip(old, new, strict=True)) if items[0] != items[1]]
-    return [_WHOLE]
+    added = [index for index, item in enumerate(new) if new.count(item) > old.count(item)]
+    return added or [_SHORTENED]
+
+
+def count_values_by_server(difference: diff.Difference) -> Counter[names.ServerName]:
+    """Return how many values a change alters on each server. A role that starts or stops counts as one value."""
+    result = Counter[names.ServerName]()
+    for change in difference.roles:
+        for server in {location.server for location in (change.old, change.new) if location}:
+            result[server] += sum(len(_changed_list_indexes(one)) for one in change.changes) or 1
+    return result
 
 
 def _has_value(active: expansion.Expanded, change: diff.RoleChange, value: _Value) -> bool:
@@ -115,6 +129,9 @@ def _has_value(active: expansion.Expanded, change: diff.RoleChange, value: _Valu
         return _placement(placed) == _placement(change.placed)
     wanted, actual = (_value_at({"params": one.params}, path) for one in (change.placed, placed))
     if index != _WHOLE and isinstance(wanted, list | tuple) and isinstance(actual, list | tuple):
+        if index == _SHORTENED:
+            old = next(one.old for one in change.changes if one.path == path)
+            return any(actual.count(item) <= wanted.count(item) < old.count(item) for item in old)
         return wanted[index] == actual[index] if len(wanted) == len(actual) else wanted[index] in actual
     return wanted == actual
 

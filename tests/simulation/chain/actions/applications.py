@@ -11,6 +11,7 @@ SETTINGS = {
     "window": {"window": "05:00-07:00"},
     "night": {"window": "22:00-05:00"},
     "stages": {"rollout": {"stages": ["label:ring=pilot", "rest"], "stage_time": "3s", "auto_revert": True}},
+    "replace": {"rollout": {"stages": ["label:ring=pilot", "rest"], "stage_time": "3s", "replace": True}},
     "keep": {"rollout": {"keep": 2, "keep_per": "site"}},
     "none": {},
 }

@@ -334,7 +334,7 @@ def _is_handed_on(records, entries, entry):
         one.request is following and (one.role, one.server) == (entry.role, entry.server) for one in entries
     ):
         return True
-    is_undo = following.kind in {"rollback", "abort"} or "--replace" in following.words
+    is_undo = following.kind in {"rollback", "abort"} or following.option("replace")
     return is_undo or following.programs.get(entry.role) != entry.request.programs.get(entry.role)
 
 

@@ -54,7 +54,10 @@ def owed(records, now):
         run.program == records.program
         and run.serves(now)
         and run.settings["version"] < release.number
-        and run.role in records.accepted()[-1].programs
+        and all(
+            changes.value_in(one, run.role, "version") == release.number
+            for one in (release, *_later(records, release))
+        )
         and windows.window_of(release, run.site)
         and _is_in_force(records, release, run.site)
         for run in records.running()

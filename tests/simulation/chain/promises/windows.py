@@ -103,6 +103,24 @@ def cannot_ask_its_site(records, server, now):
     )
 
 
+def _is_taken_along_by_undo(records, request, stopped):
+    """Return whether a change has passed a rollout that the site had started, and that may just have been undone."""
+    if not any(
+        text in request.output for text in ("and includes this change", "passes the rollout in progress")
+    ):
+        return False
+    has_started = any(
+        run.site == stopped.site and run.previous is not None and run.started_at < stopped.stopped_at
+        for run in records.runs
+    )
+    later = [one for one in records.accepted() if request.at < one.at <= stopped.stopped_at]
+    is_ended = any(one.kind in {"abort", "rollback"} or one.option("replace") for one in later)
+    has_failed = records.has_failing_programs() or records.disturbed(request.at)
+    return has_started and (
+        is_ended or (has_failed and any(one.option("auto-revert") for one in records.accepted()))
+    )
+
+
 def _is_in_time(stopped, records, role, setting, old, new):
     if any(
         not one.option("window") or one.kind != "rollback"
@@ -114,8 +132,10 @@ def _is_in_time(stopped, records, role, setting, old, new):
     )
     if not asking or not window_of(asking[0], stopped.site):
         return True
-    if any("--replace" in one.words and not window_of(one, stopped.site) for one in asking):
+    if any(one.option("replace") and not window_of(one, stopped.site) for one in asking):
         return True  # the same change has replaced the staged release, without a window for this site
+    if _is_taken_along_by_undo(records, asking[0], stopped):
+        return records.excuse("P2: has passed the undone rollout")
     if cannot_ask_its_site(records, stopped.server, stopped.stopped_at):
         return True
     if any(
@@ -176,7 +196,7 @@ def _affects(records, request, server):
         one.is_certain and not changes.can_undo(one) and one.kind in {"apply", "rotate"}
         for one in earlier[1:]
     )
-    replaced = earlier[-2:] if "--replace" in request.words else earlier[-1:]  # the last may never be active
+    replaced = earlier[-2:] if request.option("replace") else earlier[-1:]  # the last may never be active
     return not is_certain or any(_roles(one, server) != _roles(request, server) for one in replaced)
 
 

@@ -291,7 +291,7 @@ async def test_a_release_that_removes_a_program_is_owed_until_the_program_return
     assert (4, "running") not in await releases(chain)
 
 
-async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_any_other_list(chain):
+async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_a_list_without_its_items(chain):
     def with_arguments(version, *arguments):
         return document(
             version, change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments)
@@ -301,4 +301,21 @@ async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_any_ot
     await without_branches(chain, "d", with_arguments("v2", "--debug", "eu"))
     assert (4, "running") in await releases(chain)
     await chain.change(with_arguments("v3", "eu"), 30)
+    assert (4, "running") not in await releases(chain)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [((), ("--debug",)), (("--debug",), ())], ids=["longer", "shorter"]
+)
+async def test_a_later_change_of_another_item_does_not_replace_the_resizing_of_a_list(chain, before, after):
+    def with_arguments(*arguments):
+        return document(
+            change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments)
+        )
+
+    await chain.change(with_arguments(*before, "eu"), 10)
+    await without_branches(chain, "d", with_arguments(*after, "eu"))
+    await chain.change(with_arguments(*after, "us"), 30)
+    assert (4, "running") in await releases(chain)
+    await chain.change(with_arguments(*before, "us"), 30)
     assert (4, "running") not in await releases(chain)

@@ -1,0 +1,46 @@
+"""Turns a change into an owed release while another rollout is in progress, or is about to begin."""
+
+import msgspec
+
+from coordinator.config import rollout_settings
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.planning import owed_releases
+from coordinator.mic.state import rollout_record
+from coordinator.mic.state.rollout_record import OnFailure, Record, State
+
+
+def watch_passing_change(txn: transaction.Transaction, record: Record) -> None:
+    """Make the revision that has just passed a rollout an owed release, so that a failure stops or reverts it. `record`
+    has no steps yet.
+    """
+    state, policy = txn.state, record.policy
+    on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
+    step = rollout_record.Step(
+        state.version,
+        state.content.digest,
+        rollout_settings.REST,
+        healthy_s=policy.healthy_s,
+        on_failure=on_failure,
+    )
+    record = msgspec.structs.replace(
+        record,
+        id=state.rollout,
+        rollout=state.rollout,
+        previous=record.base,
+        state=State.DONE,
+        steps=(step,),
+        activated=True,
+        already_failing=state.rollouts[state.rollout].already_failing,
+    )
+    if owed := owed_releases.from_rollout(txn.ctx.convergence, record):
+        txn.set_owed(owed_releases.append_release(state.latest_rollout.owed, owed))
+
+
+def continue_as_owed(txn: transaction.Transaction, record: Record) -> None:
+    """End an activated rollout in favour of a newer release. Until that release reaches them, the servers that owe the
+    older one keep its automatic revert, and a pause or a failure still holds them back.
+    """
+    txn.save(rollout_record.with_state(record, State.DONE))
+    for owed in txn.state.latest_rollout.owed if record.is_halted else ():
+        if owed.id == record.id:
+            txn.save_owed(rollout_record.with_state(owed, record.state, record.reason))
