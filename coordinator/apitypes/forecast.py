@@ -90,6 +90,10 @@ class Restarts(msgspec.Struct, frozen=True, kw_only=True):
     """The list is shortened in a very large forecast; see `Forecast.left_out`."""
     application: str = ""
     """The application of the programs, if the document declares applications."""
+    takes_turns: bool = True
+    """False if `keep` has no effect, because none of the programs has a replica that could stay up."""
+    interrupted: tuple[str, ...] = ()
+    """The templates or roles of which no replica stays up at some site, despite `keep`."""
 
 
 class Note(msgspec.Struct, frozen=True):

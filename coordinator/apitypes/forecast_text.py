@@ -147,7 +147,14 @@ def _format_strategy(group: forecast.Restarts) -> str:
         return "no program stops"
     if not group.keep:
         return "all replicas together"
-    return "in turn" if group.keep == 1 else f"in turn, keeping {group.keep} replicas up"
+    if not group.takes_turns:
+        return "together, because no replica can stay up"
+    turns = "in turn" if group.keep == 1 else f"in turn, keeping {group.keep} replicas up"
+    if group.interrupted:
+        return (
+            f"{turns}, but no replica of {wording.listing(group.interrupted, PROGRAMS)} stays up at its site"
+        )
+    return turns
 
 
 def _format_cause(group: forecast.Restarts, prediction: forecast.Forecast) -> str:

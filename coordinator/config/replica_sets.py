@@ -11,7 +11,7 @@ The module is pure, and the coordinator and the server agents both use it.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from coordinator import names
 from coordinator.config import active_references, expansion, model, references, standby, topology
@@ -45,6 +45,28 @@ def others_at_site(
         for role in () if other == server else expanded.by_server.get(other, ()):
             if role.running and name_of(expanded, role) == replica_set:
                 yield other, role.name
+
+
+def copy_stem(role: expansion.PlacedRole) -> str:
+    """Return the name of a numbered copy without its number, or an empty string if the role is no copy that could take
+    turns with others on its server.
+    """
+    stem, _, number = role.name.rpartition("-")
+    return stem if number.isdecimal() and role.type == _PROCESS and not role.lease else ""
+
+
+def copies_on_server(
+    role: expansion.PlacedRole, replicas: Iterable[expansion.PlacedRole]
+) -> list[expansion.PlacedRole]:
+    """Return those of a role's `replicas` that are its numbered copies on the same server, including the role itself."""
+    stem = copy_stem(role)
+    return [one for one in replicas if stem and one.server == role.server and copy_stem(one) == stem]
+
+
+def shares_worker(expanded: expansion.Expanded, role: expansion.PlacedRole) -> bool:
+    """Return whether a program shares its worker process, which switches all its roles to a revision together."""
+    nodes = topology.roles_by_node(expanded, role.server) if role.node is not None and role.server else ()
+    return any(len(roles) > 1 and role in roles for _, roles in nodes)
 
 
 def count_at_other_sites(expanded: expansion.Expanded, site: names.SiteName, replica_set: str) -> int:

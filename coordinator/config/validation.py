@@ -67,6 +67,7 @@ _RULES: tuple[_Rule, ...] = (
     placement.check_requirements,
     rollouts.check_settings,
     rollouts.warn_unmatched_stages,
+    rollouts.warn_copies_sharing_worker,
     rollouts.check_time_zones,
     site_bandwidth.check,
     site_heartbeats.check,

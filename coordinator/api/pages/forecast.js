@@ -66,9 +66,12 @@ function programs({ servers, server_count: serverCount, program_count: total }) 
   return details;
 }
 
-function how({ keep, servers }) {
+function how({ keep, servers, takes_turns: takesTurns = true, interrupted = [] }) {
   if (servers.every((server) => server.programs.every(({ action }) => UNINTERRUPTED.has(action)))) return "no program stops";
-  return keep ? `in turn, keeping ${count(keep, "replica")} up` : "all replicas together";
+  if (!keep) return "all replicas together";
+  if (!takesTurns) return "together, because no replica can stay up";
+  const turns = `in turn, keeping ${count(keep, "replica")} up`;
+  return interrupted.length ? `${turns}, but no replica of ${listing(interrupted)} stays up at its site` : turns;
 }
 
 function why({ cause, waiting_revisions: numbers, window }, { messages, first_revisions: first = {} }) {

@@ -5,7 +5,7 @@ omitted items is reported. Items that require action from the user take preceden
 """
 
 import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -46,9 +46,11 @@ class Rendered(msgspec.Struct, frozen=True):
     data: msgspec.Raw
 
 
-def plan(made: transition.Plan, *, full: bool) -> Rendered:
+def plan(made: transition.Plan, *, full: bool, uninterrupted: Collection[str] = ()) -> Rendered:
     """Format a plan for an API response."""
-    page = rendering.render_plan_with_omissions(made, full=full, room=limits.PLAN_TEXT_BYTES)
+    page = rendering.render_plan_with_omissions(
+        made, full=full, room=limits.PLAN_TEXT_BYTES, uninterrupted=uninterrupted
+    )
     return Rendered(page.text, page.left_out, encode_plan_json(made, limits.PLAN_BYTES))
 
 

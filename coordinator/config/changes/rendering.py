@@ -4,7 +4,7 @@ Every violated rule, offline server and changed role appears in the output, eith
 """
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -95,9 +95,11 @@ class Rendered(msgspec.Struct, frozen=True):
 
 
 def render_plan_with_omissions(
-    plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED
+    plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED, uninterrupted: Collection[str] = ()
 ) -> Rendered:
-    """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits."""
+    """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits. The
+    `uninterrupted` roles already run with their new settings.
+    """
     page = _SizeLimitedFormatter(room, full=full)
     refused = list(_refusals(plan, page))
     warned = page.fitting_lines(
@@ -117,8 +119,22 @@ def render_plan_with_omissions(
         if removals.sites or removals.most
         else []
     )
-    lines = [*_difference(plan.difference, page), *offline_lines, *removed, *warned, *refused, summary(plan)]
-    return Rendered("\n".join(lines), page.left_out)
+    changed, kept = _split_roles(plan.difference, uninterrupted)
+    lines = [*_difference(plan.difference, page, uninterrupted), *offline_lines, *removed, *warned, *refused]
+    last = summary(msgspec.structs.replace(plan, difference=changed) if kept.roles else plan)
+    return Rendered("\n".join((*lines, last)), page.left_out)
+
+
+def _split_roles(
+    difference: diff.Difference, uninterrupted: Collection[str]
+) -> tuple[diff.Difference, diff.Difference]:
+    """Return a difference in which the `uninterrupted` roles count as unchanged, and one with only those roles."""
+    kept = tuple(one for one in difference.roles if one.role in uninterrupted)
+    if not kept:
+        return difference, diff.Difference()
+    roles = tuple(one for one in difference.roles if one.role not in uninterrupted)
+    changed = msgspec.structs.replace(difference, roles=roles, unchanged=difference.unchanged + len(kept))
+    return changed, diff.Difference(roles=kept)
 
 
 def _group_offline_servers(
@@ -195,14 +211,14 @@ class _SizeLimitedFormatter:
         self._left_out += omitted
         return [*lines, f"{wording.and_more(omitted)} {things}"] if omitted else lines
 
-    def roles(self, difference: diff.Difference) -> list[str]:
+    def roles(self, difference: diff.Difference, line: Callable[[groups.Group], str]) -> list[str]:
         """Return the plan's lines for the changed roles. Identical changes share one line, unless the full output
         was requested.
         """
         grouped = groups.of_roles(difference)
         if self._most is None:
             grouped = [groups.Group([change]) for group in grouped for change in group.changes]
-        return self.fitting_lines(grouped, _format_role_group, "roles", lambda group: len(group.changes))
+        return self.fitting_lines(grouped, line, "roles", lambda group: len(group.changes))
 
     def items(self, items: Sequence[diff.SiteOrServerChange], noun: str) -> list[str]:
         """Return the plan's lines for the changed sites or servers. Identical changes share one line, unless the
@@ -267,7 +283,9 @@ def _refusal(refusal: transition.Refusal) -> str:
     return "\n".join((f"refused {refusal.rule}: {refusal.message}", *steps))
 
 
-def _difference(stored: diff.Difference, page: _SizeLimitedFormatter) -> Iterator[str]:
+def _difference(
+    stored: diff.Difference, page: _SizeLimitedFormatter, uninterrupted: Collection[str] = ()
+) -> Iterator[str]:
     difference = as_written.without_internal_labels(stored)
     yield from page.items(difference.sites, "site")
     yield from page.items(difference.servers, "server")
@@ -280,7 +298,9 @@ def _difference(stored: diff.Difference, page: _SizeLimitedFormatter) -> Iterato
     yield from page.fitting_lines(
         difference.idle, lambda item: f"{_item(item)}; it does not run", "roles that do not run"
     )
-    yield from page.roles(difference)
+    changed, kept = _split_roles(difference, uninterrupted)
+    yield from page.roles(changed, _format_role_group)
+    yield from page.roles(kept, _format_uninterrupted_group)
     yield from page.texts(text_changes.find_all(difference))
 
 
@@ -314,6 +334,11 @@ def _format_role_group(group: groups.Group) -> str:
     line += f": {wording.listing(reasons, CHANGES)}" if reasons else ""
     line += "" if group.same_values else " (the values differ)"
     return f"{line}; their data stays on the servers" if first.keeps else line
+
+
+def _format_uninterrupted_group(group: groups.Group) -> str:
+    description = _format_role_group(group).partition(" ")[2].lstrip()
+    return f"{'leave':<8}{description}; the earlier change has not started there, so nothing restarts"
 
 
 def _item(item: diff.SiteOrServerChange) -> str:

@@ -5,7 +5,15 @@ import zoneinfo
 from collections.abc import Iterator, Sequence
 
 from coordinator import errors
-from coordinator.config import expansion, findings, maintenance_windows, model, replica_sets, rollout_settings
+from coordinator.config import (
+    applications,
+    expansion,
+    findings,
+    maintenance_windows,
+    model,
+    replica_sets,
+    rollout_settings,
+)
 from coordinator.config.rules import rule_input
 from coordinator.support import units
 
@@ -59,6 +67,43 @@ def warn_unmatched_stages(scope: rule_input.Scope, collector: findings.Findings)
                 f"the stage {stage[:80]} matches no server, so a change reaches the later stages untested",
                 f"did you mean '{kind}:{closest}'?" if closest else "correct or remove the stage",
             )
+
+
+def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Warn if `keep` cannot hold for the copies of a role, because they share a worker process (rule S19)."""
+    document, expanded, seen = scope.document, scope.expanded, set[str]()
+    for role in expanded.roles.values():
+        if role.node is None or not (role.running and role.server and replica_sets.copy_stem(role)):
+            continue
+        name = replica_sets.name_of(expanded, role)
+        if name in seen or not _has_keep(document, applications.of_role(document, role.name)):
+            continue
+        replicas = (
+            one for one in expanded.by_server[role.server] if replica_sets.name_of(expanded, one) == name
+        )
+        copies = replica_sets.copies_on_server(role, replicas)
+        is_shared = len(copies) > 1 and all(replica_sets.shares_worker(expanded, one) for one in copies)
+        if is_shared and not any(replica_sets.others_at_site(expanded, role.server, name)):
+            seen.add(name)
+            collector.warn(
+                "S19",
+                ("roles", role.name, "node"),
+                f"the copies of {replica_sets.copy_stem(role)} share a worker process, so they restart together despite `keep`",
+                "remove `node`, so that each copy has its own worker process",
+            )
+
+
+def _has_keep(document: model.Document, application: str) -> bool:
+    section, own = (
+        rollout_settings.of_application(document, application),
+        document.applications.get(application),
+    )
+    is_written = (
+        section != model.Rollout()
+        or document.rollout is not None
+        or bool(own and (own.rollout or own.window))
+    )
+    return section.keep > 0 and (is_written or maintenance_windows.has_site_windows(document))
 
 
 def missing_keep_warning(document: model.Document, *, is_flat: bool) -> findings.Finding | None:

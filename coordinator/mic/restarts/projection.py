@@ -97,6 +97,13 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
     waiting_revisions: tuple[int, ...] = ()
     earlier_window: str = ""
     """The window for which the server was waiting before the change."""
+    new_site: names.SiteName | None = None
+    """The site of the server in the document that it starts, or None if that document does not place the server."""
+
+    @property
+    def site(self) -> names.SiteName:
+        """The site at which the programs run afterwards, or else the one that the server leaves."""
+        return self.new_site or self.server.site
 
     @property
     def stopped(self) -> list[names.RoleName]:
@@ -410,7 +417,10 @@ class RestartPredictor:
                 else one
                 for one in programs
             )
-        return Restart(server, programs, timing, cause, *target.conditions(server, wanted), is_changed)
+        site = topology.site_by_server(self._revisions.document(wanted)).get(server.name)
+        return Restart(
+            server, programs, timing, cause, *target.conditions(server, wanted), is_changed, new_site=site
+        )
 
     def _gets_target_before_start(self, server: Server, earlier: Timing, target: TargetInterpreter) -> bool:
         """Return whether a server is sure to receive `target` before it starts the change that it waits for."""
@@ -456,11 +466,18 @@ def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Resta
     cause = forecast.CHANGE if step.is_own else forecast.WAITING
     for server in servers:
         if programs := by_server.get(server.name):
-            current = msgspec.structs.replace(server, since=wanted - 1)
+            site = topology.site_by_server(step.document).get(server.name, server.site)
+            current = msgspec.structs.replace(server, site=site, since=wanted - 1)
             timing = step.activation.timing(current, wanted, step.document)
             timing = msgspec.structs.replace(timing, when=when, step=step.number)
             yield Restart(
-                server, programs, timing, cause, *step.activation.conditions(current, wanted), step.is_own
+                server,
+                programs,
+                timing,
+                cause,
+                *step.activation.conditions(current, wanted),
+                step.is_own,
+                new_site=site,
             )
 
 

@@ -167,7 +167,10 @@ async def response_with_plan(
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
         page = await planning.run_in_thread_if_large(
-            planning.larger_document(ctx, document), rendering.render_plan_with_omissions, proposal.plan
+            planning.larger_document(ctx, document),
+            rendering.render_plan_with_omissions,
+            proposal.plan,
+            uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
         )
     return msgspec.structs.replace(
         response,

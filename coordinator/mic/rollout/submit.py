@@ -28,7 +28,7 @@ from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import conditions, guards, shared_windows
-from coordinator.mic.rollout.reports import combined_responses
+from coordinator.mic.rollout.reports import combined_responses, forecast
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
 from coordinator.mic.rollout.tracks import composition, request, routing, section_files
@@ -314,7 +314,11 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         else None
     )
     content = await planning.run_in_thread_if_large(
-        planning.larger_document(ctx, document), excerpt.plan, change_plan, full=arguments.full
+        planning.larger_document(ctx, document),
+        excerpt.plan,
+        change_plan,
+        full=arguments.full,
+        uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
     )
     planned = base.Planned(
         verdict="direct" if proposal.amends_staged else change_plan.verdict,

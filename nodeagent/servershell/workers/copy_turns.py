@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import references, topology
+from coordinator.config import replica_sets, topology
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell.workers import node
@@ -62,10 +62,8 @@ class CopyTurns:
         if item.planned is None or len(item.planned.roles) != 1:
             return None
         role = item.planned.roles[0]
-        stem, _, number = role.name.rpartition("-")
-        if not number.isdecimal() or role.type != references.PROCESS or role.lease:
-            return None
-        return item.application, self._template_of(role.name), stem
+        stem = replica_sets.copy_stem(role)
+        return (item.application, self._template_of(role.name), stem) if stem else None
 
     def _advance_group(self, group: Sequence[node.Node], content: mirror.Content, keep: int) -> None:
         serving = {item.name for item in group if self._is_serving(item)}

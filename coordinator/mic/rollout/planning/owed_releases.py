@@ -146,11 +146,15 @@ def hold_for_passing_changes(
     view, target = ctx.convergence, state.content.target
     if not (record.is_halted and record.first_revision and record.policy.window) or target is None:
         return None
-    first_passing = 1 + (record.own_revision if record.activated else record.first_revision)
-    if not any(
-        owed.change.conditions.period and first_passing <= owed.change.revision <= state.version.revision
-        for owed in pending.drop_started(ctx, pending.changes_of(ctx, state))
-    ):
+    first = record.own_revision if record.activated else record.first_revision
+    passing = {
+        entry.version.revision
+        for entry in state.rollouts.values()
+        if first < entry.version.revision <= state.version.revision
+        and set(entry.applications) <= set(record.applications or entry.applications)
+    }
+    waiting = pending.drop_started(ctx, pending.changes_of(ctx, state))
+    if not any(owed.change.conditions.period and owed.change.revision in passing for owed in waiting):
         return None
     started = started_servers(view, record)
     entries = {server: view.targets[server] for server in record.servers if server in view.targets}

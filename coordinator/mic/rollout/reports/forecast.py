@@ -13,10 +13,10 @@ from coordinator import limits, names
 from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, topology
 from coordinator.config.changes import application_changes, diff
-from coordinator.mic.config import document_source, plan
+from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import handovers, pending, projection, urgent_fixes
+from coordinator.mic.restarts import handovers, pending, projection, turn_taking, urgent_fixes
 from coordinator.mic.rollout.actions import engine, transaction
 from coordinator.mic.rollout.planning import conditions
 from coordinator.mic.rollout.reports import forecast_notes
@@ -27,6 +27,7 @@ from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
 from coordinator.propagation.protocol import activity, effective, messages, objects
 
+INTERRUPTED_SETS = 50  # roles without a template are sets of their own, and there may be thousands
 _CAUSES = (forecast.CHANGE, forecast.EARLY, forecast.HANDOVER, forecast.RESCHEDULED, forecast.WAITING)
 
 
@@ -75,9 +76,16 @@ async def _forecast(
     revision = after.version.revision if record is None else record.version.revision
     found, groups, left_out = list[projection.Restart](), list[forecast.Restarts](), 0
     revisions = projection.Revisions(ctx.catalogue)
+    turns = turn_taking.TurnTaking(
+        ctx.state.expanded,
+        "" if record is None else record.policy.keep_per,
+        by_type=not kept_source.uses_tiercast2_rules(
+            ctx, () if proposal is None else proposal.document.texts
+        ),
+    )
     for own, state in () if ctx.state.content.target is None else views:
         restarts = await _restarts(own, state, proposal, revisions)
-        grouped, more = await plan.run_in_thread_if_large(after, _group_restarts, restarts)
+        grouped, more = await plan.run_in_thread_if_large(after, _group_restarts, restarts, turns)
         groups += (msgspec.structs.replace(one, application="".join(own.applications)) for one in grouped)
         found, left_out = found + restarts, left_out + more
     revisions.differences.clear()
@@ -370,10 +378,12 @@ def _without_added_roles(ctx: context.RequestContext, difference: diff.Differenc
 # --- the result -------------------------------------------------------------------------------------------------------
 
 
-def _group_restarts(found: Iterable[projection.Restart]) -> tuple[tuple[forecast.Restarts, ...], int]:
+def _group_restarts(
+    found: Iterable[projection.Restart], turns: turn_taking.TurnTaking
+) -> tuple[tuple[forecast.Restarts, ...], int]:
     """Group the restarts, earliest first. Also return the number of servers that the groups do not list."""
     alike: dict[tuple[projection.Timing, str, bool, bool], list[projection.Restart]] = {}
-    for restart in sorted(found, key=lambda one: (one.server.site, one.server.name)):
+    for restart in sorted(found, key=lambda one: (one.site, one.server.name)):
         presence = (not restart.server.online, not restart.server.is_installed)
         alike.setdefault((restart.timing, restart.cause, *presence), []).append(restart)
     groups, room, left_out = [], limits.FORECAST_PROGRAMS, 0
@@ -381,14 +391,18 @@ def _group_restarts(found: Iterable[projection.Restart]) -> tuple[tuple[forecast
         alike, key=lambda key: (key[0].order, *key[2:], _CAUSES.index(key[1]))
     ):
         members, listed = alike[timing, cause, offline, not_installed], list[forecast.Server]()
-        by_server: dict[projection.Server, projection.Programs] = {}
+        by_server: dict[tuple[names.ServerName, names.SiteName], projection.Programs] = {}
         for one in members:
-            by_server[one.server] = (*by_server.get(one.server, ()), *one.programs)
-        for server, programs in by_server.items():
+            by_server[one.server.name, one.site] = (
+                *by_server.get((one.server.name, one.site), ()),
+                *one.programs,
+            )
+        for (server, site), programs in by_server.items():
             room -= len(programs)
             if room >= 0 or not listed:
-                listed.append(forecast.Server(server.name, server.site, programs))
+                listed.append(forecast.Server(server, site, programs))
         left_out += len(by_server) - len(listed)
+        takes_turns, interrupted = turns.evaluate(members) if timing.keep else (False, ())
         groups.append(
             forecast.Restarts(
                 cause=cause,
@@ -402,13 +416,36 @@ def _group_restarts(found: Iterable[projection.Restart]) -> tuple[tuple[forecast
                 offline=offline,
                 not_installed=not_installed,
                 waiting_revisions=tuple(sorted({n for one in members for n in one.waiting_revisions})),
-                sites=tuple(dict.fromkeys(one.server.site for one in members)),
+                sites=tuple(dict.fromkeys(one.site for one in members)),
                 server_count=len(by_server),
                 program_count=sum(len(one.programs) for one in members),
                 servers=tuple(listed),
+                takes_turns=takes_turns,
+                interrupted=interrupted[:INTERRUPTED_SETS],
             )
         )
     return tuple(groups), left_out
+
+
+def uninterrupted_roles(
+    ctx: context.RequestContext, proposal: request.Proposal, predicted: forecast.Forecast | None
+) -> frozenset[str]:
+    """Return the roles that a change alters in the document, but that keep running: the change takes back a waiting
+    change that their connected servers have not started.
+    """
+    if predicted is None or predicted.left_out or proposal.migration_steps:
+        return frozenset()
+    view = ctx.convergence
+    waiting = {view.targets[one].name for one in pending.restarts_by_server(ctx) if view.facts[one].links}
+    listed = {one.role for group in predicted.restarts for server in group.servers for one in server.programs}
+    return frozenset(
+        change.role
+        for change in proposal.plan.difference.roles
+        if change.old
+        and change.new
+        and change.old.server == change.new.server in waiting
+        and change.role not in listed
+    )
 
 
 def _early_start_summary(

@@ -139,11 +139,7 @@ async def separate_from_rollout(
     result, overlap = await plan.run_in_thread_if_large(
         requested, merge.merge_with_conflicts, active.document, staged.document, active.document, requested.document
     )  # fmt: skip
-    pinned = await pins.add_to_both(ctx, active, staged, requested)
-    now, later = pinned or (
-        await _merge_and_compile_sources(ctx, staged, active, requested),
-        await _merge_and_compile_sources(ctx, active, staged, requested),
-    )
+    now, later, warnings = await _separate_sources(ctx, active, staged, requested)
     if (
         now is None
         and later is not None
@@ -177,18 +173,27 @@ async def separate_from_rollout(
                 "this change moves values that the rollout modifies into an application"
             )
     await merging.check_groups(ctx, now.document, later.document)
-    warnings = (
-        one for one in requested.warnings if not pinned or one.message != document_source.SOURCE_NOT_STORED
-    )
-    now = msgspec.structs.replace(
-        await secret_pins.pin_secrets(ctx, now, rotations), warnings=tuple(warnings)
-    )
+    now = msgspec.structs.replace(await secret_pins.pin_secrets(ctx, now, rotations), warnings=warnings)
     later = await plan.run_in_thread_if_large(
         later, document_source.with_release_of, ctx, later, staged.document
     )
     return now, await plan.run_in_thread_if_large(
         later, secret_pins.pin_from_origins, ctx, later, (now.document, staged.document), rotations
     )
+
+
+async def _separate_sources(
+    ctx: context.RequestContext, active: _Prepared, staged: _Prepared, requested: _Prepared
+) -> tuple[_Prepared | None, _Prepared | None, tuple[base.Fault, ...]]:
+    """Return the active and the staged source with a change, each of which is None if the edits conflict, and the
+    warnings about the request that still apply.
+    """
+    if pinned := await pins.add_to_both(ctx, active, staged, requested):
+        return *pinned, tuple(
+            one for one in requested.warnings if one.message != document_source.SOURCE_NOT_STORED
+        )
+    now = await _merge_and_compile_sources(ctx, staged, active, requested)
+    return now, await _merge_and_compile_sources(ctx, active, staged, requested), requested.warnings
 
 
 def _overlapping_role_values(

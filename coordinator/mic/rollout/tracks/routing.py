@@ -254,7 +254,8 @@ async def _part_for_pin(
     `ConflictError` if it may alter several.
     """
     staged = {name: one.staged for name, one in ctx.state.tracks.items() if one.staged is not None}
-    if not staged or change.kind is not policy.Kind.APPLY or change.options.replace:
+    is_overridden = change.options.replace or change.options.at_once or change.options.is_given
+    if not staged or change.kind is not policy.Kind.APPLY or is_overridden:
         return None
     edits = await pins.find_edits(active.texts, active.texts, document.texts)
     sections = frozenset(path[1] if path[0] == "applications" else _SHARED for path in edits)

@@ -1,0 +1,82 @@
+"""Finds out what `keep` really achieves for the restarts of a forecast. The module is pure.
+
+A server switches to a revision as a whole, so a replica stays up only if it runs on another server, if the change leaves
+it alone, or if it is a numbered copy with a worker process of its own.
+"""
+
+import collections
+import functools
+from collections.abc import Mapping, Sequence
+
+from coordinator import features, names
+from coordinator.apitypes import forecast
+from coordinator.config import expansion, replica_sets
+from coordinator.mic.restarts import projection
+
+_JOB = "job"
+_Role = expansion.PlacedRole
+
+
+class TurnTaking:
+    """Evaluates restarts with `keep` against the replicas of a document."""
+
+    def __init__(self, expanded: expansion.Expanded, keep_per: str, *, by_type: bool) -> None:
+        """`keep_per` is that of the staged rollout. With `by_type`, the stages follow the rules of `tiercast/1`."""
+        self._expanded, self._keep_per, self._by_type = expanded, keep_per, by_type
+
+    @functools.cached_property
+    def _replicas(self) -> Mapping[str, Mapping[str | None, Sequence[_Role]]]:
+        """The running replicas of each set, by site."""
+        result: dict[str, dict[str | None, list[_Role]]] = collections.defaultdict(dict)
+        for role in (*self._expanded.roles.values(), *self._expanded.seconds):
+            for name in (
+                {self._set_of(role, is_stage=False), self._set_of(role, is_stage=True)}
+                if role.running
+                else ()
+            ):
+                result[name].setdefault(role.site, []).append(role)
+        return result
+
+    def _set_of(self, role: _Role, *, is_stage: bool) -> str:
+        is_by_type = is_stage and self._by_type and not self._expanded.document.roles[role.name].like
+        return role.type if is_by_type else replica_sets.name_of(self._expanded, role)
+
+    def evaluate(self, restarts: Sequence[projection.Restart]) -> tuple[bool, tuple[str, ...]]:
+        """Return whether any program of a group of restarts takes turns with a replica, and the replica sets of which
+        no replica stays up at some site.
+        """
+        stopping = {(one.server.name, role) for one in restarts for role in one.stopped}
+        turns, interrupted = list[bool](), set[str]()
+        for restart in restarts:
+            keep_per = self._keep_per if restart.owed is None else restart.owed.keep_per
+            for program in restart.programs:
+                role = self._expanded.roles.get(names.RoleName(program.role))
+                if (
+                    role is None
+                    or not role.running
+                    or role.type == _JOB
+                    or (restart.server.name, role.name) not in stopping
+                ):
+                    continue
+                name = self._set_of(role, is_stage=restart.owed is None)
+                sites = self._replicas[name]
+                is_elsewhere = len(sites) > 1 and keep_per != replica_sets.SITE
+                is_covered = self._takes_turns_with_copies(role, restart, sites[role.site]) or any(
+                    (other.server, other.name) not in stopping
+                    or (
+                        other.server != restart.server.name
+                        and not (is_elsewhere and keep_per == replica_sets.SYSTEM)
+                    )
+                    for other in sites[role.site]
+                )
+                turns.append(is_covered or is_elsewhere)
+                if not is_covered and program.action == forecast.RESTART:
+                    interrupted.add(name.removeprefix("role "))
+        return any(turns) or not turns, tuple(sorted(interrupted))
+
+    def _takes_turns_with_copies(
+        self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]
+    ) -> bool:
+        copies = replica_sets.copies_on_server(role, replicas)
+        separate = sum(not replica_sets.shares_worker(self._expanded, one) for one in copies)
+        return separate > 1 and restart.server.protocol >= features.COPY_TURNS.since
