@@ -31,6 +31,7 @@ def _to_ordered_builtins(document: model.Document) -> dict[str, Any]:
     order = list(source.SourceDocument.__struct_fields__)
     for section, before in (
         ("variables", "templates"),
+        ("grants", "sites"),
         ("applications", "sites"),
         ("site_templates", "sites"),
     ):

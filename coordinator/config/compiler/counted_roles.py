@@ -41,6 +41,11 @@ def expand(
                 msgspec.structs.replace(role, name=copy_name(role.name, index), index=index, copies=count)
                 for index in range(1, count + 1)
             ]
+    for definition in dict.fromkeys(role.definition for role in generated.omitted):
+        # The static rules never see the role, and another application could define the missing template.
+        if (like := definition.field("like")) is not None and like not in document.templates:
+            hint = collector.suggest(like, document.templates, "define the template under `templates`")
+            collector.error("S08", definition.path("like"), f"there is no template named {like!r}", hint)
     if not copies:
         return document
     _replace(generated.roles, copies, collector)

@@ -437,14 +437,24 @@ class _Flattener:
         by_template: dict[str | None, list[tuple[parameters.Keys, Any]]] = collections.defaultdict(list)
         for (like, keys), value in self._common.items():
             by_template[like].append((keys, value))
-        only_extended = {template.like for template in self._source.templates.values()}
+        dispensable = {template.like for template in self._source.templates.values()}
+        dispensable |= self._templates_of_omitted_roles()
         if self._source.grants:
-            only_extended |= self._unused_shared_templates(filled, only_extended)
-        only_extended -= {item.shape.role.like for item in filled} if any(only_extended) else set()
+            dispensable |= self._unused_shared_templates(filled, dispensable)
+        dispensable -= {item.shape.role.like for item in filled} if any(dispensable) else set()
         return {
             name: _flat_template(template, by_template[name])
             for name, template in self._templates.items()
-            if name not in only_extended
+            if name not in dispensable
+        }
+
+    def _templates_of_omitted_roles(self) -> set[str | None]:
+        """Return the templates that a `count` of 0 may leave without roles, which is no reason for a warning."""
+        templates, owners = self._source.templates, source.template_owners(self._source)
+        omitted = {role.definition.field("like") for role in self._shared.layout.omitted}
+        concerned = {owners[name] for name in omitted if name in owners}
+        return omitted | {
+            name for name, one in templates.items() if one.runs_with and owners[name] in concerned
         }
 
     def _unused_shared_templates(self, filled: list[_FilledParams], extended: set[str | None]) -> set[str]:

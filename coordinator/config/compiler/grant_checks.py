@@ -378,7 +378,7 @@ def force_no_new_privileges(flat: model.Document, granted: grants.Grants) -> mod
     }
     for name in owned:
         if isinstance(
-            templates[name].params.get("environment") or {}, dict
+            templates[name].params.get("environment"), dict | None
         ):  # otherwise, rule S18 rejects its roles
             params = parameters.with_value(templates[name].params, ("environment", variable), "1")
             templates[name] = msgspec.structs.replace(templates[name], params=params)

@@ -92,10 +92,12 @@ def test_a_short_name_selects_its_copies_for_a_restart(cli):
         ("north-worker", ["north-worker-1", "north-worker-2"]),
         ("shop", ["north-shop"]),
         ("work", []),
+        ("migrate", ["north-shop--migrate"]),
     ],
 )
 def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(cli, word, selected):
     roles = ("north-worker-1", "north-worker-2", "worker-1", "worker-old", "north-shop", "north-shop-2")
+    roles += ("north-shop--migrate", "north-shop--worker")
     rows = tuple(views.RoleRow(name, "process", "", "n1", "north", "ready") for name in roles)
     cli.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, rows, "")
     cli.system.answers[Verb.ROLE] = MISSING

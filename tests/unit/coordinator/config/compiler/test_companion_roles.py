@@ -169,6 +169,12 @@ def test_nothing_waits_for_a_role_without_copies_and_its_variables_count_as_used
     assert placed["b1-pg"].params["start_after"] == []
 
 
+def test_a_count_of_zero_everywhere_causes_no_warning_but_its_template_must_exist():
+    none = branch_roles("signs: {count: 0}")
+    assert [name for name in roles(MIGRATE, AFTER_MIGRATE, none) if "signs" in name] == []
+    assert only_error(none, templates("signs: null")).path[-2:] == ("signs", "like")
+
+
 @pytest.mark.parametrize("value", ["-1", "101", "1.5", "true", "many", "[1]", "null"])
 def test_a_count_must_be_a_small_whole_number(value):
     error = only_error(COUNTED, section(f"variables: {{n: {value}}}"))

@@ -1,13 +1,14 @@
 """A grant limits what an application may contain, and keeps everything else away from what its team controls."""
 
+import datetime as dt
 import json
 
 import msgspec
 import pytest
 
-from coordinator import features
+from coordinator import features, names
 from coordinator.config import application_parts, expansion, grants, model, reading, schema
-from coordinator.config.changes import grant_warnings
+from coordinator.config.changes import grant_warnings, transition
 from coordinator.config.compiler import source
 from coordinator.config.reading import application_sections
 from coordinator.config.rules import versions
@@ -346,6 +347,16 @@ def test_the_plan_names_the_servers_that_are_too_old_for_a_grant():
     )
     unrelated = {"b2-a": versions.InstalledVersions(8, {"b2-pg@10.1.2.11": 7})}
     assert not list(grant_warnings.outdated_server_warnings(expansion.expand(compiled()), unrelated))
+
+
+@pytest.mark.parametrize(("active", "verdict"), [((), "unchanged"), (("grants: null",), "direct")])
+def test_an_older_server_causes_a_warning_in_every_plan_but_blocks_none(active, verdict):
+    live = transition.DocumentInUse(names.Version(1, 1), compiled(*active), frozenset({"b1-a"}))
+    older = {"b1-a": versions.InstalledVersions(7)}
+    plan = transition.plan(
+        [live], compiled(), source_documents.CATALOGUE, today=dt.date(2026, 1, 1), older=older
+    )
+    assert (plan.verdict, [warning.rule for warning in plan.warnings]) == (verdict, ["grants"])
 
 
 def test_the_new_keys_of_a_source_are_known_as_such():
