@@ -142,7 +142,9 @@ def _apply_for_the_last_time(world):
     while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
-        if exact := re.search(r"use (--allow-removals) (\d+)", result.errors):  # the document has a rename
+        if exact := re.search(
+            r"(?:use|add) (--allow-removals) (\d+)", result.errors
+        ):  # a rename, or many roles
             everything = exact.groups()
         if "this change would separate them" in result.errors:
             changes.hurry(world, "resume --now")  # as the error suggests

@@ -13,10 +13,12 @@ APPLICATIONS = {SIGNS: ("sign",), SHOP: ("shop", "db", "report")}
 """The templates of each application, in the order in which a chain declares the applications."""
 SIGN_VARIABLES = {"version": "sign_version", "banner": "banner"}
 """The variable behind each setting of a sign."""
+STEP = "step"
+"""The template of the signs' migration step, which is written only while the signs are declared."""
 
 
 def of_program(program):
-    return SIGNS if program == "sign" else SHOP
+    return SIGNS if program in {"sign", STEP} else SHOP
 
 
 def declared(document):
@@ -36,8 +38,11 @@ def declare(document, count):
 
 def fold(document, applications):
     """Move the templates of the applications, and the variables of the signs, into the section `applications`."""
+    if (step := document["templates"].pop(STEP, None)) and SIGNS in applications:
+        document["templates"]["sign"]["params"]["start_after"] = [STEP]
     for name, settings in applications.items():
         templates = {one: document["templates"].pop(one) for one in APPLICATIONS[name]}
+        templates |= {STEP: step} if step and name == SIGNS else {}
         document.setdefault("applications", {})[name] = {**settings, "templates": templates}
     if SIGNS in applications:
         sites = {name: _take_sign_variables(site) for name, site in document["sites"].items()}

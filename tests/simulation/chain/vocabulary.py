@@ -71,7 +71,7 @@ KEYS = {
     },
     "Role": {
         "separate": (True,),
-        "runs_with": UNUSED,
+        "runs_with": STEP,
         **_all(STEP, "type like order group params run_on name count"),
         **_all(UNUSED, "interface id enabled node variables"),
     },
