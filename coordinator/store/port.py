@@ -240,7 +240,9 @@ class External(Protocol):
         ...
 
     def advance_watches(self) -> None:
-        """Make the leader's watches soon reach the store's current revision, which other applications raise too."""
+        """Make the leader's watches soon reach the store's current revision, which other applications raise too.
+        The next call of `Lineage.lost` does that with a write, so it also checks the store itself.
+        """
         ...
 
 

@@ -15,7 +15,7 @@ import os, sys, time, tiercast
 prefix, name, rounds = sys.argv[1:]
 client = tiercast.Client(retry=180)
 for number in range(int(rounds)):
-    with client.lock("locks/" + prefix, ttl=120):
+    with client.lock("locks/" + prefix, ttl=60):
         os.mkdir("holder")  # fails if the other contender holds the lock too
         client.put(f"{prefix}{name}{number}", "")
         time.sleep(0.2)

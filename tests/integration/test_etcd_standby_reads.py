@@ -162,6 +162,13 @@ def test_the_active_coordinator_serves_the_keys_that_depend_on_the_servers(world
     assert client.get_prefix("/acks/")
 
 
+def test_the_server_of_a_standby_exports_the_standbys_metrics(world):
+    assert code_at(standby_of(tiercast.Client(retry=60)), "app/a") == ""
+    texts = [run(world, "server", "metrics", "--dir", str(world.directory(name))) for name in SERVERS]
+    assert sum("tiercast_direct_port_limit{" in text for text in texts) == len(SERVERS) - 1
+    assert any('tiercast_direct_requests_total{code="ok",operation="kv.get"}' in text for text in texts)
+
+
 def test_reads_and_watches_continue_when_their_standby_freezes(world):
     client = tiercast.Client(retry=60)
     frozen, watch = standby_of(client), client.watch("app/b")
