@@ -81,6 +81,14 @@ def world(etcd):
     ):
         patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
         start_three_coordinators(world, ("--store", f"etcd://{etcd.endpoint('e0')}/tiercast"))
+        serving = set()
+
+        def are_both_serving():
+            with contextlib.closing(tiercast.Client(retry=60)) as client:
+                serving.add(standby_of(client).url)
+            return len(serving) == 2
+
+        conditions.until(are_both_serving, "reads on both standbys", within_s=60)
         yield world
 
 
