@@ -200,6 +200,8 @@ MAY_RESTART = Operation("may-restart", bytes, bytes, (SenderKind.AGENT,), 5, Han
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
 PERMIT = Operation("permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), 4, HandlingComponent.RELAY, binary=True)
+PEER_SERVICES = Operation("peer-services", bytes, service_messages.ServiceList, (SenderKind.RELAY_CHILD,), 8,
+                          HandlingComponent.RELAY, binary=True)
 ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)
 JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
 INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (SenderKind.RELAY,), 5, _COORDINATOR)

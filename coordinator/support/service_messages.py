@@ -21,7 +21,7 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     """The role's template, or an empty string."""
     server: str
     address: str
-    """The address of the role's interface. It is empty if the document gives the server no fixed address."""
+    """The address of the role's interface. It can be empty if the document gives the server no fixed address."""
     port: int | None
     state: Annotated[str, decoding.open_enum(READY, STANDBY, DOWN, UNKNOWN)]
     site: str = ""

@@ -178,7 +178,8 @@ class ServerShell:
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.PublishedKeysReplica(place.layout, self.machine, env)
         self._writes = local_writes.LocalWrites(place.layout, self.machine, env)
-        self._services = on_demand.LazyServiceDirectory(self.machine, env, lambda: self._tasks)
+        self._upward = parent_requests.PendingRequests(self._ask)
+        self._services = self._create_service_directory()
         self._window = view_socket.LocalViewServer(
             self._local_view, self._keys, self._writes, self._services.watch
         )
@@ -189,7 +190,6 @@ class ServerShell:
             place.layout, place.launcher, env.random, terms, terms.running_role
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
-        self._upward = parent_requests.PendingRequests(self._ask)
         self._renewing = certificate_renewal.Renewer(
             place.layout, env, self.machine, self.driver, self._upward.ask
         )
@@ -213,6 +213,11 @@ class ServerShell:
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
         self._orders: dict[names.NodeName, anyio.Lock] = {}
+
+    def _create_service_directory(self) -> on_demand.LazyServiceDirectory:
+        return on_demand.LazyServiceDirectory(
+            self.machine, self._env.ground, lambda: self._tasks, self.driver, self._upward
+        )
 
     def _set_up_streams(self) -> None:
         """Create the handlers of the streams that other servers open to this one."""

@@ -5,6 +5,8 @@ import contextlib
 import pytest
 
 from coordinator import errors
+from coordinator.propagation import operations
+from coordinator.propagation.protocol import messages
 from coordinator.trust import peers
 from nodeagent.servershell.services import directory
 from tests.security import cluster
@@ -45,5 +47,25 @@ async def test_unassigned_revoked_and_expired_servers_get_no_report(name, record
     )
     admission = server.made.admissions[cluster.sid(record_of)].raw
     with contextlib.suppress(errors.UnreachableError if is_allowed else errors.NotAllowedError):
-        await directory.ServiceDirectory(server.shell, None, None).serve_peer(stream, admission)
+        await directory.ServiceDirectory(server.shell, None, None, None, None).serve_peer(stream, admission)
     assert (b"shop" in stream.sent, server.shell.observers) == (is_allowed, 0)
+
+
+@pytest.mark.parametrize(
+    ("sender", "target", "codes"),
+    [
+        ("n1", b"n2", []),
+        ("n1", b"c2", ["unreachable"]),
+        ("n1", b"\xff", ["unreachable"]),
+        ("p1", b"n2", ["not_allowed"]),
+    ],
+)
+def test_a_relay_requests_services_only_within_the_site_of_an_assigned_server(sender, target, codes):
+    system = cluster.Cluster()
+    relay = system.ic()
+    for link, name in enumerate((sender, "n2", "c2"), 1):
+        cluster.come(relay, link, cluster.sid(name), system.hello(cluster.KINDS.SHELL, "", name))
+    outputs = cluster.hear(relay, 1, messages.Ask(1, operations.PEER_SERVICES.name, "", True, target))
+    assert [answer.code for answer in cluster.sent_frames(outputs, messages.Answer)] == codes
+    forwarded = [(frame.verb, frame.server) for frame in cluster.sent_frames(outputs, messages.Ask)]
+    assert forwarded == ([] if codes else [("services", cluster.sid("n2"))])

@@ -441,6 +441,7 @@ class Relay:
         """Answer or forward a request from a server or from the coordinator.
 
         - The relay itself answers a server's request for a restart permit.
+        - A request for the services of another server of the site goes to that server.
         - Any other request from a server goes to the coordinator, provided that the operation is allowed. If the
           coordinator is unreachable, an imported bundle may supply the response.
         - A request from the coordinator goes to the server that it names. If it names no server, the relay handles
@@ -454,6 +455,8 @@ class Relay:
                     self.asks.answer(request.link, request.id, *self._handle_restart_request(request, now)),
                     now,
                 )
+            if operation is operations.PEER_SERVICES:
+                return self._process(self._request_peer_services(request, now), now)
             if operation is None:
                 return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
             up = self.subscriber.link
@@ -474,6 +477,18 @@ class Relay:
         )
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
+
+    def _request_peer_services(self, request: requests.RequestReceived, now: float) -> tuple[_Inner, ...]:
+        """Ask the server whose name is in the request for its services, on behalf of a server of the same site."""
+        sender, name = self.publisher.children[request.link], request.data.decode(errors="replace")
+        if sender.hello.kind is not messages.ChildKind.SHELL or not sender.placed:
+            return self.asks.answer(request.link, request.id, "not_allowed", b"")
+        named = (child.peer for child in self.publisher.children.values() if child.admit.server == name)
+        site = self._site(sender.peer)
+        server = next((peer for peer in named if site and self._site(peer) == site), names.ServerId(""))
+        child = self.publisher.newest_child_on_server(server, messages.ChildKind.SHELL)
+        owner, down = requests.Requester(request.link, request.id), None if child is None else child.link
+        return self.asks.ask(owner, down, operations.SERVICES.name, server, b"", now)
 
     def _deliver(self, request: requests.RequestReceived) -> tuple[_Inner, ...]:
         """Pass an interim revision on to its server, which verifies it."""

@@ -1,7 +1,8 @@
 """Serves the site's services to local programs, and this server's services to its peers and the coordinator.
 
-The agents of a site contact each other directly, so the list needs no coordinator, relay or majority. `site_services`
-and `own_services` make the decisions.
+The agents of a site contact each other directly, so the list needs no coordinator, relay or majority. Only a server
+with the address `auto`, which accepts no connections, is polled through the relay. `site_services` and `own_services`
+make the decisions.
 
 Invariants:
 
@@ -10,16 +11,18 @@ Invariants:
 """
 
 import contextlib
+import ipaddress
 from collections.abc import AsyncGenerator, Callable, Iterator
 
 import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import limits, names
+from coordinator import errors, limits, names
 from coordinator.config import expansion, planned_services
-from coordinator.hop import driver, streams
-from coordinator.propagation import mirror
+from coordinator.hop import driver, parent_requests, streams
+from coordinator.propagation import mirror, operations
+from coordinator.propagation.parent import requests
 from coordinator.support import service_messages
 from nodeagent.servershell import core
 from nodeagent.servershell.restarts import peer_replicas
@@ -49,8 +52,17 @@ class _Watch:
 class ServiceDirectory:
     """The services of this server and its site."""
 
-    def __init__(self, machine: core.Shell, env: driver.DriverEnv, tasks: anyio.abc.TaskGroup) -> None:
+    def __init__(
+        self,
+        machine: core.Shell,
+        env: driver.DriverEnv,
+        tasks: anyio.abc.TaskGroup,
+        links: driver.Driver,
+        upward: parent_requests.PendingRequests,
+    ) -> None:
         self._machine, self._env, self._tasks = machine, env, tasks
+        self._links, self._upward = links, upward
+        self._polls = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT // 2)  # the agent has other requests too
         self._changed = anyio.Event()
         self._watch: _Watch | None = None
 
@@ -87,6 +99,26 @@ class ServiceDirectory:
 
     def _have_all_workers_reported(self) -> bool:
         return not any(map(own_services.is_reconnecting, self._machine.nodes.values()))
+
+    async def report_to_parent(self) -> service_messages.ServiceList:
+        """Return this server's services. Those without a fixed address get the address from which the server has reached
+        its parent.
+        """
+        with self._observing():
+            await self._wait_until(self._have_all_workers_reported, RECONNECT_S)
+        address = self._source_address()
+        return service_messages.build_list(
+            msgspec.structs.replace(service, address=service.address or address)
+            for service in self.own_services().services
+        )
+
+    def _source_address(self) -> str:
+        link = self._machine.subscriber.link
+        for transport in self._links.transports(() if link is None else (link,)):
+            local_end = transport.get_extra_info("sockname")
+            if isinstance(local_end, tuple) and not ipaddress.ip_address(local_end[0]).is_loopback:
+                return str(local_end[0])
+        return ""
 
     async def serve_peer(self, stream: streams.Stream, admission: bytes) -> None:
         """Send this server's services to a peer after each change. Ends with one of `peer_replicas.PROBLEMS`."""
@@ -163,10 +195,9 @@ class ServiceDirectory:
         watch.revisions = revisions
         peers = {} if own is None else site_services.find_peers(revisions, own.name)
         watch.site.set_peers(peers, self._env.clock.monotonic())
-        reachable = [name for name, peer in peers.items() if peer.addresses]
-        for name in [name for name in watch.connections if name not in reachable]:
+        for name in [name for name in watch.connections if name not in peers]:
             watch.connections.pop(name).cancel()
-        for name in reachable:
+        for name in peers:
             if name not in watch.connections:
                 watch.connections[name] = anyio.CancelScope()
                 self._tasks.start_soon(self._keep_connected, watch.site, name, watch.connections[name])
@@ -176,12 +207,31 @@ class ServiceDirectory:
     ) -> None:
         with scope:
             while True:
-                pause_s = RETRY_S
+                pause_s = RETRY_S if site.addresses(server) else await self._poll_reports(site, server)
                 for address in site.addresses(server):
                     pause_s = await self._receive_reports(site, server, address)
                 if site.on_failure(server):
                     self.notify()
                 await anyio.sleep(pause_s)
+
+    async def _poll_reports(self, site: site_services.SiteServices, server: names.ServerName) -> float:
+        """Request the reports of a server without an address through the relay, until a request fails. Return how long to
+        wait before the next attempt.
+        """
+        while not site.addresses(server):
+            async with self._polls:
+                sent_at = self._env.clock.monotonic()  # a late response must not count as a recent one
+                code, data = await self._upward.ask(operations.PEER_SERVICES.name, server.encode())
+            if code:
+                is_passing = code in {requests.UNREACHABLE, requests.LOST, requests.TIMED_OUT, requests.BUSY}
+                return RETRY_S if is_passing else REJECTED_RETRY_S
+            try:
+                site.on_report(server, operations.PEER_SERVICES.decode_response(data).services, sent_at)
+            except errors.ProtocolError:
+                return REJECTED_RETRY_S
+            self.notify()
+            await anyio.sleep(HEARTBEAT_S)
+        return 0.0
 
     async def _receive_reports(
         self, site: site_services.SiteServices, server: names.ServerName, address: str

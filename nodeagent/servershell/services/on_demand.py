@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import anyio.abc
 
-from coordinator.hop import driver, streams
+from coordinator.hop import driver, parent_requests, streams
 from coordinator.support import service_messages
 from nodeagent.servershell import core
 
@@ -17,8 +17,14 @@ class LazyServiceDirectory:
     """The server agent's entry points to `directory.ServiceDirectory`."""
 
     def __init__(
-        self, machine: core.Shell, env: driver.DriverEnv, get_tasks: Callable[[], anyio.abc.TaskGroup]
+        self,
+        machine: core.Shell,
+        env: driver.DriverEnv,
+        get_tasks: Callable[[], anyio.abc.TaskGroup],
+        links: driver.Driver,
+        upward: parent_requests.PendingRequests,
     ) -> None:
+        self._links, self._upward = links, upward
         self._machine, self._env, self._get_tasks = machine, env, get_tasks
         self._directory: directory.ServiceDirectory | None = None
 
@@ -26,7 +32,7 @@ class LazyServiceDirectory:
         from nodeagent.servershell.services import directory  # noqa: PLC0415 the purpose of this module
 
         self._directory = self._directory or directory.ServiceDirectory(
-            self._machine, self._env, self._get_tasks()
+            self._machine, self._env, self._get_tasks(), self._links, self._upward
         )
         return self._directory
 
@@ -41,5 +47,5 @@ class LazyServiceDirectory:
         await self._load().serve_peer(stream, admission)
 
     async def report(self, _request: None) -> service_messages.ServiceList:
-        """Return this server's services, for the coordinator."""
-        return self._load().own_services()
+        """Return this server's services, for its parent."""
+        return await self._load().report_to_parent()

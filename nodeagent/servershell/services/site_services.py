@@ -71,8 +71,8 @@ class SiteServices:
 
     @property
     def is_settled(self) -> bool:
-        """Whether every server that can be contacted has either reported or failed to."""
-        return not any(contact.is_awaited and contact.peer.addresses for contact in self._contacts.values())
+        """Whether every server has either reported or failed to."""
+        return not any(contact.is_awaited for contact in self._contacts.values())
 
     def addresses(self, server: names.ServerName) -> tuple[str, ...]:
         contact = self._contacts.get(server)

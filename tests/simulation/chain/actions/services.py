@@ -70,6 +70,8 @@ def _check_ready(world, services, since):
     for service in services:
         if service["state"] != "ready" or service["like"] not in {"shop", "db"}:
             continue
+        if not service["address"]:
+            raise BrokenPromiseError("P4", f"`tiercast services` shows {service} without an address")
         if world.records.disturbed(since - SILENCE_S, server=service["server"], only={"pause"}):
             world.records.excuse("P4: a process of Tiercast is paused")
         elif not any(
