@@ -178,11 +178,11 @@ class JobRole:
             run, printed = await self._execution.perform(run, values, self._note_retry)
             with contextlib.suppress(OSError):  # the log has the output too
                 await anyio.to_thread.run_sync(self._folder.save_output, run.id, printed)
-            await sandbox.remove_private_tmp(self._context)
         self._execution = None
         _LOG.info("job finished", role=self._context.role, trigger=run.trigger, result=run.result)
         self._planner.finish(run, clock.wall())
         await self._save()
+        await sandbox.remove_private_tmp(self._context)  # `apply` now waits, so no `check` begins meanwhile
         return True
 
     async def _note_retry(self, run: job_messages.Run) -> None:
