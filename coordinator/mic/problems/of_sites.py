@@ -15,6 +15,7 @@ from coordinator.config import applications, references
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import of_roles
 from coordinator.mic.request import context, health
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.parent import seniority
@@ -252,7 +253,8 @@ class SiteObservation:
             and not is_explained
             and health.server_condition(self._ctx, server).progress == conditions.CHANGING
         ):
-            return problems.WARNING, f"{name} has not finished a change", observed.reason(server)
+            cause = restart_status.with_release_name(self._ctx, server, observed.reason(server))
+            return problems.WARNING, f"{name} has not finished a change", cause
         return None
 
     # --- jobs and groups ------------------------------------------------------------------------------------------
