@@ -16,6 +16,7 @@ from coordinator.mic.request import rollout
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import starting
 from coordinator.mic.rollout.planning import policy_inputs, strategy
+from coordinator.mic.rollout.reports import running_versions
 from coordinator.mic.rollout.rules import decide, policy
 from coordinator.propagation import expected, needs, role_states
 from coordinator.propagation.child import freshness, object_verifier
@@ -390,3 +391,14 @@ def urgent_artifact_shares_the_line_equally():
         return False
 
     replace(urgency, "is_urgent", never)
+
+
+@bug(stored("status_lists_each_site_under_what_it_runs"))
+def pinned_site_is_listed_under_the_newest_release():
+    with_artifacts = running_versions.with_artifacts
+
+    def with_newest(sites, uses):
+        newest = max(use.runs for use in uses)
+        return with_artifacts(sites, [msgspec.structs.replace(use, runs=newest) for use in uses])
+
+    replace(running_versions, "with_artifacts", with_newest)
