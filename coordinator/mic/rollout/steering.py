@@ -9,7 +9,14 @@ from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes
-from coordinator.mic.rollout.planning import guards, observation, owed_releases, selection, windows
+from coordinator.mic.rollout.planning import (
+    guards,
+    observation,
+    owed_releases,
+    selection,
+    shared_windows,
+    windows,
+)
 from coordinator.mic.rollout.reports import combined_responses, forecast, release_views, views
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
@@ -40,6 +47,8 @@ async def steer(
     async with ctx.write_lock:
         ctx.require_writable()
         chosen = await _tracks_to_steer(ctx, request)
+        if request.now:
+            await shared_windows.check_bypass(ctx, {name for own in chosen for name in own.applications})
         forecasts = []
         for own in chosen:
             with guards.scoped_hints(own):

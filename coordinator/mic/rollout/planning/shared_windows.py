@@ -4,7 +4,7 @@
 though, so a later change of only one of them could give that application another window, or none.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -121,14 +121,28 @@ def check(
             for one in (caller, callee)
         )
         if first != second and own_text != other_text:
-            window = caller.restart.conditions.period
-            raise windows.CannotWaitError(
-                f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of "
-                f"{callee.application} wait for the window {window} to switch to a new address or port together, "
-                "and this change would separate them",
-                hint="start the waiting change first with `tiercast rollout resume --now`, "
-                f"or leave the windows as they are and pass --window '{window}'",
+            raise _separation_error(
+                call,
+                "start the waiting change first with `tiercast rollout resume --now`, "
+                f"or leave the windows as they are and pass --window '{caller.restart.conditions.period}'",
             )
+
+
+async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> None:
+    """Reject a request that ignores the windows of the `opened` applications, if it covers only one side of a call."""
+    for call in await waiting_calls(ctx):
+        if (call.caller.application in opened) != (call.callee.application in opened):
+            raise _separation_error(call, "to start both applications, omit --app and --revision")
+
+
+def _separation_error(call: Call, hint: str) -> windows.CannotWaitError:
+    caller, callee = call.caller, call.callee
+    return windows.CannotWaitError(
+        f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application} "
+        f"wait for the window {caller.restart.conditions.period} to switch to a new address or port together, "
+        "and this change would separate them",
+        hint=hint,
+    )
 
 
 def _changes_by_server(
