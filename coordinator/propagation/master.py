@@ -27,7 +27,7 @@ from coordinator.propagation.parent import (
     publisher,
     requests,
 )
-from coordinator.propagation.protocol import by_application, events, messages, objects, split_acks, versions
+from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 
@@ -279,12 +279,12 @@ class Master:
         """Emit `Released` for each server that was removed from the document and has reported that it runs no
         roles.
 
-        No server is released during a staged rollout or while a revision is unconfirmed. This method runs
-        afterwards, and releases the servers that had to wait.
+        No server is released while a revision is unconfirmed. This method runs afterwards, and releases the servers
+        that had to wait.
         """
-        facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
+        facts = self.convergence.facts
         leaving = [server for server, expectation in self.convergence.targets.items() if expectation.leaving]
-        return tuple(Released(server) for server in leaving if facts[server].sync is converged)
+        return tuple(Released(server) for server in leaving if _has_stopped_roles(facts[server]))
 
     def set_heartbeat(self, raw: bytes) -> None:
         """Set the newly signed coordinator heartbeat, which is sent to the children with the next heartbeat frame."""
@@ -598,8 +598,7 @@ class Master:
                 self._forget_replaced_relay(row)
         if expectation is None or not expectation.leaving or _servers_may_roll_back(self.served.content):
             return ()
-        released = self.convergence.facts[row.server].sync is convergence.Sync.CONVERGED
-        return (Released(row.server),) if released else ()
+        return (Released(row.server),) if _has_stopped_roles(self.convergence.facts[row.server]) else ()
 
     def _forget_replaced_relay(self, row: messages.Row) -> None:
         """Stop accepting connections from a removed site relay once its server has applied the active revision.
@@ -671,11 +670,16 @@ class Master:
 
 
 def _servers_may_roll_back(content: mirror.Content) -> bool:
-    """Return whether servers may still roll back, because a staged rollout is in progress or the active revision is
-    unconfirmed. While a rollback is possible, no server becomes unassigned.
+    """Return whether servers may still roll back, because a revision is unconfirmed. While a rollback is
+    possible, no server becomes unassigned.
     """
-    target = None if content.target is None else content.target.content
-    return target is not None and (by_application.is_staged(target) or target.unconfirmed is not None)
+    return content.target is not None and content.target.content.unconfirmed is not None
+
+
+def _has_stopped_roles(facts: convergence.Facts) -> bool:
+    """Return whether a removed server has finished. A canary runs roles again if the staged revision lists it."""
+    is_released = facts.ack is not None and facts.ack.level is messages.Level.RELEASED
+    return is_released and facts.sync is convergence.Sync.CONVERGED
 
 
 def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName, int]:
