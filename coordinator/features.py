@@ -185,6 +185,9 @@ UNVERIFIED_MAIL: Final = behaviour(
 UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", AffectedComponents.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 COPY_TURNS: Final = behaviour(8, "turns among the copies of a role on one server")
+EARLIER_REVISIONS: Final = behaviour(
+    8, "an earlier revision that a server chooses itself", _RUN | AffectedComponents.RELAY
+)
 LONG_STOP: Final = behaviour(7, "a stop timeout above 40 s")
 GRANTS: Final = behaviour(8, "a grant", _RUN | AffectedComponents.COORDINATOR)
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")

@@ -48,6 +48,9 @@ class Withdrawn(msgspec.Struct, frozen=True):
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request for the servers' progress in checking the prepared revision."""
 
+    application: str = ""
+    """Count only the roles and the downloads of this application's release."""
+
 
 class Trouble(msgspec.Struct, frozen=True):
     """A problem that prevents a role from running on the server."""

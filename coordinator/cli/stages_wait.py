@@ -74,7 +74,7 @@ class Waiter:
                 return exits.Exit.OK, view.rollout
             only_windows = view.waiting_for == "window"
             if only_windows and level is rollout_wait.Level.SCHEDULED:
-                if view.rollout or waiting.is_distributed(self._poller):
+                if view.rollout or waiting.is_distributed(self._poller, min(view.applications, default="")):
                     return exits.Exit.OK, view.rollout
             elif view.state in _HALTED or (only_windows and not for_window):
                 self._explain(view)

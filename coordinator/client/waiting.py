@@ -91,11 +91,15 @@ def is_scheduled_everywhere(view: base.RolloutView) -> bool:
     return view.state == "running" and not view.interrupted and 0 < scheduled == view.reachable - view.ready
 
 
-def is_distributed(poller: polling.Poller) -> bool:
-    """Return whether every reachable server has stored the prepared revision. Artifacts may still be downloading."""
+def is_distributed(poller: polling.Poller, application: str = "") -> bool:
+    """Return whether every reachable server has stored the prepared revision, and accepts the part of it that belongs to
+    the release of `application`. Artifacts may still be downloading.
+    """
     try:
-        answer = poller.get(PREPARED)
+        answer = poller.get(for_application(PREPARED, application))
     except errors.TiercastError as error:
+        if application and _is_unknown_parameter(error):
+            return is_distributed(poller)
         if api_client.code_of(error) != errors.NotFoundError.code:
             raise
         return False  # the rollout has moved on
@@ -117,9 +121,14 @@ def stages_of_any_kind(client: api_client.Client, application: str = "") -> api_
     try:
         return client.call(api_client.Ask(path=for_application(f"{STAGES}?any_kind=true", application)))
     except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
+        if not _is_unknown_parameter(error):
             raise
     return None
+
+
+def _is_unknown_parameter(error: errors.TiercastError) -> bool:
+    """Return whether an error may come from a web role or a coordinator that is too old for a parameter."""
+    return api_client.code_of(error) == errors.UsageError.code or api_client.unknown_field(error) is not None
 
 
 def stage_views(

@@ -28,7 +28,7 @@ class Bundle(msgspec.Struct, frozen=True):
     objects: tuple[bytes, ...]
     """The signed trust bundle, membership records, revision record and target."""
     bodies: tuple[messages.Chunk, ...]
-    """The documents of the active revision and of any prepared revision, each as a single chunk."""
+    """The documents of the revisions that the site may have to run, each as a single chunk."""
     servers: dict[names.ServerId, names.ServerName]
     """The servers of the site."""
     relays: dict[names.RoleName, names.ServerName] = {}

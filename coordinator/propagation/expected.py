@@ -79,9 +79,13 @@ class ExpectedRevisions:
         """Return whether the ack comes from a server that has reverted to the previous revision because the new
         revision was not confirmed in time.
         """
-        unconfirmed = None if self._target is None else self._target.unconfirmed
-        if ack is None or unconfirmed is None or ack.code != messages.REVERTED:
+        target = self._target
+        if ack is None or target is None or ack.code != messages.REVERTED:
             return False
+        if (unconfirmed := target.unconfirmed) is None:
+            return False
+        if any(one.waiting.revision == ack.version.revision for one in target.returns):
+            return True
         return (ack.version.revision, ack.digest) == (
             unconfirmed.previous.revision,
             unconfirmed.previous.digest,

@@ -85,6 +85,8 @@ def sign_delivery(
         window=objects.RestartPolicy("", hold=objects.HeldServers(everyone=True), pending=pending),
         second_schema=(document.revision,) if document.is_second_schema else (),
         applications=(),
+        earlier_revisions=(),
+        returns=(),
     )
     raws = (signed.raw, signed_revision.sign_target(signer, target, signed).raw)
     return Delivery(server.server_id, raws, tuple(_chunks(document)))

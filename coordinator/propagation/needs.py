@@ -6,6 +6,7 @@ A server may have to run:
 - the active revision,
 - a prepared revision,
 - the revision to which an unconfirmed revision reverts,
+- an earlier revision that the target names for its site, such as that of an urgent fix,
 - the revision that it keeps running until it may restart,
 - the last good parameters of each of its roles,
 - the earlier parameters with which a role, or a run of a job, is still running.
@@ -18,6 +19,8 @@ import msgspec
 from coordinator import names
 from coordinator.config import artifact_references, expansion, release_labels, secret_references
 from coordinator.propagation.protocol import effective, messages, objects
+
+_NO_SITE = names.SiteName("")
 
 
 class ArtifactsAndSecrets(msgspec.Struct, frozen=True):
@@ -70,10 +73,16 @@ class Needs(msgspec.Struct, frozen=True):
         return None in self.revisions.values()
 
 
-def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.Digest]:
-    """Return the digests of the revisions that a server may have to run. `running` is one that it runs now."""
+def revisions(
+    target: objects.Target, running: names.Digest, site: names.SiteName = _NO_SITE
+) -> frozenset[names.Digest]:
+    """Return the digests of the revisions that a server of a site may have to run. `running` is one that it runs now."""
     return frozenset(
-        {running, target.active.digest, *(pointer.digest for pointer in effective.other_revisions(target))}
+        {
+            running,
+            target.active.digest,
+            *(pointer.digest for pointer in effective.other_revisions(target, site)),
+        }
     )
 
 
@@ -94,7 +103,7 @@ def of_server(
     others: Iterable[names.Digest] = (),
 ) -> Needs:
     """Return what a server must hold. `documents` has the items of the revisions whose documents the server has, and
-    `acks` are the reports of the server's roles. `others` are the revisions that its other applications run.
+    `acks` are the reports of the server's roles. `others` are further revisions that it runs or may have to run.
     """
     by_revision = {digest: documents.get(digest) for digest in (*revisions(target, running), *others)}
     known = [one for one in by_revision.values() if one is not None]

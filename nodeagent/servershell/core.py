@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, limits, names, program
+from coordinator import errors, features, limits, names, program
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, prepared_body, subscriber
@@ -388,6 +388,9 @@ class Shell:
             self._refused = None
         self.workers.trust = self.content.trust.raw
         own = self.admission
+        self.revisions.has_older_workers = any(
+            one.speaks < features.EARLIER_REVISIONS.since for one in self.nodes.values()
+        )
         timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._save_running_revision(), events.ContentChanged()]
         outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []

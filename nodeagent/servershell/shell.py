@@ -49,7 +49,7 @@ from nodeagent.servershell import (
     probation,
     upgrader,
 )
-from nodeagent.servershell.checks import port_check, prepare_check, rehearsal, restart_check
+from nodeagent.servershell.checks import port_check, prepared_checks, rehearsal, restart_check
 from nodeagent.servershell.downloads import (
     imported_bundle,
     releases,
@@ -168,6 +168,7 @@ class ServerShell:
         self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
         self._releases = releases.ArtifactDownloader(place.layout, self.machine, needs, env, self.driver.feed)
+        self._prepared_checks = prepared_checks.PreparedChecks()
         self._upgrader = (
             None
             if place.versions is None
@@ -194,12 +195,7 @@ class ServerShell:
             place.layout, env, self.machine, self.driver, self._upward.ask
         )
         self._bundle = imported_bundle.ImportedBundle(
-            place.layout.root,
-            self.machine,
-            self.driver,
-            env.clock,
-            self._keys.adopt,
-            self._upward.ask,
+            place.layout.root, self.machine, self.driver, env.clock, self._keys.adopt, self._upward.ask
         )
         self._secrets = secret_sync.SecretSync(
             place.layout, env, self.machine, needs, self._bundle.ask, self.driver.feed
@@ -361,21 +357,13 @@ class ServerShell:
         content = (
             self.machine.verifier.holding.status()
         )  # another revision may be prepared before the check is complete
-        if body is not None and (incomplete := await self._releases.check_prepared(content)) is not None:
-            content = incomplete
-        elif body is not None and own is not None:
-            now = self.machine.expanded
-            result = await anyio.to_thread.run_sync(
-                prepare_check.check_body, own.name, body, now, self._catalogue
-            )
-            stage = rehearsal.CheckEnv(
-                own.name, self._layout, self._catalogue, self._env.launcher, self._prepares_second_schema()
-            )
-            result += await rehearsal.find_problems(
-                stage, body, now, frozenset(problem.role for problem in result)
-            )
-            content = msgspec.structs.replace(content, troubles=result)
-        return content
+        if body is None or own is None:
+            return content
+        content = await self._releases.check_prepared(content) or content
+        stage = rehearsal.CheckEnv(
+            own.name, self._layout, self._catalogue, self._env.launcher, self._prepares_second_schema()
+        )
+        return await self._prepared_checks.with_problems(content, stage, body, self.machine.expanded)
 
     async def _assess_restart_need(self, change: events.AssessChange) -> None:
         content, server = self.machine.content_of(change.planned.name), change.planned.roles[0].server

@@ -9,14 +9,14 @@ import random
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import features, limits, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, model
 from coordinator.mic.rollout.actions import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts
-from nodeagent.servershell.restarts import deferral, planning, revert_timer
+from nodeagent.servershell.restarts import deferral, owed_changes, planning, revert_timer
 from tests.support import builders, mic_world
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
@@ -246,13 +246,30 @@ class Chain:
             pointer = effective.running_revision(
                 agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired
             )
-            shop = await self.shop_in(pointer, agent)
-            if self._may_start(agent, pointer):
-                if shop != agent.shop:
-                    agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(*self.start_s)
-                agent.pointer = pointer
+            if (fix := self._postponed_fix(agent, pointer)) is None or await self._start(agent, fix):
+                await self._start(agent, pointer)
             self._report(agent)
         self.ctx.master.convergence.tick(self.now)
+
+    def _postponed_fix(self, agent, wanted):
+        named = effective.earlier_revisions(agent.target, agent.site)
+        if not named or agent.pointer is None or agent.speaks < features.EARLIER_REVISIONS.since:
+            return None
+        body = model.canonical(self.documents[agent.target.active.digest].document)
+        versions = (effective.version(agent.target, one) for one in (agent.pointer, wanted))
+        switch = owed_changes.RevisionSwitch(agent.target, body, *versions, 0, agent.unconfirmed)
+        fix = switch.postponed_fix(self.ctx.state.content.admissions[agent.id].content)
+        return next((one for one in named if one.revision == fix), None)
+
+    async def _start(self, agent, pointer):
+        """Start a revision if its conditions are met, and return whether they are."""
+        shop = await self.shop_in(pointer, agent)
+        if not self._may_start(agent, pointer):
+            return False
+        if shop != agent.shop:
+            agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(*self.start_s)
+        agent.pointer = pointer
+        return True
 
     def _may_start(self, agent, pointer):
         schedule = None

@@ -77,6 +77,8 @@ class Teams:
 
     def __init__(self, world=None):
         self.world, self.servers, self.documents, self._acks = world or mic_world.World(), {}, {}, 0
+        self.check_result = {}
+        """The fields with which every server's check of the prepared revision differs from a success."""
 
     async def open(self, first):
         self.mic, self.tree = await self.world.open()
@@ -152,7 +154,7 @@ class Teams:
                 }
                 self.tree.answers[operations.CHECK.name] = (
                     "",
-                    json.dumps({**checked, "troubles": []}).encode(),
+                    json.dumps({**checked, "troubles": [], **self.check_result}).encode(),
                 )
             for _ in range(3):
                 await controller.reconcile(self.ctx)

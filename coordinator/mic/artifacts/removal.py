@@ -6,13 +6,12 @@ from collections.abc import Iterator
 
 import anyio.to_thread
 
-from coordinator import program
+from coordinator import names, program
 from coordinator.config import artifact_references, release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, releases, usage
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.propagation.protocol import effective
 from coordinator.support import wording
 
 _PIN = re.compile(re.escape(artifact_references.PINNED.encode()) + rb"([0-9a-f]{64})")
@@ -34,12 +33,19 @@ async def unremovable_artifacts(ctx: context.RequestContext) -> dict[Reference, 
     for reference, running in servers.items():
         reasons.setdefault(reference, f"it still runs on {wording.listing(sorted(running), 3)}")
     # A server that awaits its new machine has no ack.
-    for revision, waiting in pending.earlier_running_revisions(ctx).items():
+    for revision, waiting in (*pending.earlier_running_revisions(ctx).items(), *_earlier_revisions(ctx)):
         layout, targets = await usage.references_by_server(ctx, revision), ctx.convergence.targets
         for name in sorted(targets[server].name for server in waiting if server in targets):
             for reference in (one for used in layout.get(name, {}).values() for one in used):
                 reasons.setdefault(reference, f"{name} needs it until it has started the active revision")
     return reasons
+
+
+def _earlier_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, set[names.ServerId]]]:
+    """Yield the earlier revisions that the target names, each with the servers that may have to run it."""
+    target, servers = ctx.state.content.target, ctx.convergence.targets
+    for one in () if target is None else target.content.earlier_revisions:
+        yield one.pointer.revision, {server for server, entry in servers.items() if entry.site in one.sites}
 
 
 async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -> dict[Reference, str]:
@@ -61,12 +67,11 @@ async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -
 
 def _needed_revisions(ctx: context.RequestContext) -> Iterator[tuple[int, str]]:
     yield ctx.state.version.revision, "active"
-    target = ctx.state.content.target
-    for pointer in () if target is None else effective.other_revisions(target.content):
-        yield (
-            pointer.revision,
-            "prepared" if target and pointer is target.content.prepared else "needed to revert",
-        )
+    if (signed := ctx.state.content.target) is not None:
+        if signed.content.prepared is not None:
+            yield signed.content.prepared.revision, "prepared"
+        if signed.content.unconfirmed is not None:
+            yield signed.content.unconfirmed.previous.revision, "needed to revert"
     for rollout in ctx.state.rollouts_in_progress:
         yield rollout.base.revision, "needed to revert"
 

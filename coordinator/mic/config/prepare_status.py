@@ -1,13 +1,17 @@
 """Asks every connected server and relay whether it has stored and checked the prepared revision.
 
 The responses are kept only in memory. A server that has not responded never counts as prepared, and a server
-whose relay cannot store the revision is reported as blocked.
+whose relay cannot store the revision is reported as blocked. In the view of a track, only the roles and the downloads
+of the track's applications count, because the prepared revision also carries the releases of the others.
 """
 
 from collections.abc import Mapping
 
+import msgspec
+
 from coordinator import errors, names
 from coordinator.apitypes import prepare
+from coordinator.config import applications, model
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import membership, prepare_answers
 from coordinator.mic.state import state as state_state
@@ -43,6 +47,11 @@ async def poll_servers(ctx: context.RequestContext, prepared: state_state.Prepar
             if _state(known.servers.get(server), digest) != "held"
         ]
         responses = await ctx.servers.call_each(operations.CHECK, {peer: (peer, None) for peer in peers})
+        has_problems = (
+            isinstance(one, prepared_body.PrepareStatus) and one.problems for one in responses.values()
+        )
+        if known.document is None and any(has_problems):
+            known.document = await ctx.decode_document(prepared.body)
         for peer, response in responses.items():
             if isinstance(peer, str):
                 known.servers[peer] = _merge_poll_response(known.servers.get(peer), response)
@@ -86,7 +95,7 @@ def _state(answer: prepared_body.PrepareStatus | str | None, digest: str) -> str
         return "silent"
     if answer.digest != digest:
         return "coming"
-    return "refused" if answer.troubles else "held" if answer.stage == "held" else "coming"
+    return "refused" if answer.problems else "held" if answer.stage == "held" else "coming"
 
 
 # --- the answer -------------------------------------------------------------------------------------------------------
@@ -117,11 +126,33 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
     """Return for every enrolled server whether it has stored the prepared revision, according to the responses so
     far.
     """
-    failing_relays = _failing_relays(ctx, prepared.record.digest)
+    known, digest = ctx.component(prepare_answers.PrepareResponses), prepared.record.digest
+    answers, document = known.servers, known.document or ctx.state.document
+    failing_relays = _failing_relays(ctx, digest)
     return [
-        _server_status(ctx, server, prepared.record.digest, failing_relays)
+        _server_status(
+            ctx, server, _for_applications(ctx, answers.get(server), document), digest, failing_relays
+        )
         for server in _enrolled_servers(ctx)
     ]
+
+
+def _for_applications(
+    ctx: context.RequestContext, answer: prepared_body.PrepareStatus | str | None, document: model.Document
+) -> prepared_body.PrepareStatus | str | None:
+    """Return a server's response without the problems and the downloads of the applications that `ctx` leaves out."""
+    if not ctx.applications or not isinstance(answer, prepared_body.PrepareStatus):
+        return answer
+    if not (answer.problems or answer.downloading):
+        return answer
+    problems = tuple(
+        one
+        for one in answer.problems
+        if not one.role or applications.of_role(document, names.RoleName(one.role)) in ctx.applications
+    )
+    progress = next((text for name, text in answer.downloading.items() if name in ctx.applications), "")
+    stage = prepared_body.DownloadStage.COMING if progress else prepared_body.DownloadStage.HELD
+    return msgspec.structs.replace(answer.with_problems(problems), progress=progress, stage=stage.value)
 
 
 def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
@@ -137,7 +168,7 @@ def _pending_relays(ctx: context.RequestContext, digest: str) -> list[prepare.Re
         answer = ctx.component(prepare_answers.PrepareResponses).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
         if isinstance(answer, prepared_body.PrepareStatus) and state == "refused":
-            reason = "; ".join(problem.message for problem in answer.troubles)
+            reason = "; ".join(problem.message for problem in answer.problems)
         if state != "held":
             result.append(prepare.Relayed(relay.role, relay.server, relay.site, state, reason))
     states = prepare.STATES
@@ -147,13 +178,13 @@ def _pending_relays(ctx: context.RequestContext, digest: str) -> list[prepare.Re
 def _server_status(
     ctx: context.RequestContext,
     server: names.ServerId,
+    answer: prepared_body.PrepareStatus | str | None,
     digest: str,
     failing_relays: Mapping[names.LinkId, master.Relay],
 ) -> prepare.Checked:
     entry, links = ctx.convergence.targets[server], ctx.convergence.facts[server].links
     if not links:
         return prepare.Checked(entry.name, entry.site, "absent")
-    answer = ctx.component(prepare_answers.PrepareResponses).servers.get(server)
     state = _state(answer, digest)
     if not isinstance(answer, prepared_body.PrepareStatus):
         return prepare.Checked(entry.name, entry.site, state, reason=answer or "not asked yet")
@@ -161,7 +192,7 @@ def _server_status(
         relay = failing_relays[next(reversed(links))]
         reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
         return prepare.Checked(entry.name, entry.site, "blocked", reason=reason)
-    reported = answer.troubles if state == "refused" else ()
+    reported = answer.problems if state == "refused" else ()
     problems = tuple(prepare.Trouble(problem.role, problem.code, problem.message) for problem in reported)
     return prepare.Checked(
         entry.name, entry.site, state, problems, reason=answer.progress if state == "coming" else ""

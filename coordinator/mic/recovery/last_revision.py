@@ -89,6 +89,8 @@ async def _sign_content(ctx: context.RequestContext, record: objects.Record) -> 
         second_schema=(record.revision,) if is_second_schema else (),
         recovered=(),
         applications=(),
+        earlier_revisions=(),
+        returns=(),
     )
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
     return mirror.Content(content.trust, signed_revision.sign_target(ctx.signer, target, signed), signed)

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.config import maintenance_windows, model, topology
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 
@@ -38,6 +38,8 @@ class Restart(msgspec.Struct, frozen=True):
     """The combined conditions, with the text of the server's own maintenance window."""
     changes: tuple[int, ...]
     """The revisions of the changes that the server owes."""
+    fix: int = 0
+    """The revision of an urgent fix that the offline server will start first, once it has received the target."""
 
 
 class _DecodeCache:
@@ -74,12 +76,14 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[PendingCh
             for one in pointers
         )
     ordered = sorted(document.servers)
-    return tuple(
-        PendingChange(
-            msgspec.structs.replace(one, listed=b"", others=()), restarts.selected_servers(one, ordered)
-        )
-        for one in restart_policy.pending
-    )
+    return tuple(_with_decoded_servers(one, ordered) for one in restart_policy.pending)
+
+
+def _with_decoded_servers(
+    change: objects.PendingChange, ordered: Sequence[names.ServerName]
+) -> PendingChange:
+    servers = restarts.selected_servers(change, ordered)
+    return PendingChange(msgspec.structs.replace(change, listed=b"", others=()), servers)
 
 
 def _by_server(changes: Iterable[PendingChange]) -> dict[names.ServerName, list[objects.PendingChange]]:
@@ -100,6 +104,13 @@ def by_server(
 def changes_of(ctx: context.RequestContext, state: mic_state.State) -> tuple[PendingChange, ...]:
     """Return the pending changes in the target of `state`."""
     return _decode_cache(ctx, state).changes
+
+
+def returns_of(state: mic_state.State) -> list[tuple[int, PendingChange]]:
+    """Return the entries of `Target.returns`, each as the unconfirmed revision and the servers that would leave it."""
+    returns = () if state.content.target is None else state.content.target.content.returns
+    ordered = sorted(state.document.servers) if returns else []
+    return [(one.unconfirmed, _with_decoded_servers(one.waiting, ordered)) for one in returns]
 
 
 def encode_changes(
@@ -223,7 +234,9 @@ def _restart_of(
         return None
     listed = cache.by_server[entry.name]
     since = {change.application: running_revision(ctx, server, change.application) for change in listed}
-    if (known := cache.restarts.get(server)) is not None and known[0] == since:
+    facts = ctx.convergence.facts[server]
+    key = since, target.content.earlier_revisions and (bool(facts.links), facts.ack)
+    if (known := cache.restarts.get(server)) is not None and known[0] == key:
         return known[1]
     found = []
     for application, running in since.items():
@@ -238,6 +251,12 @@ def _restart_of(
             for one in listed
             if one.application == application and restarts.applies_to_switch(one, running, wanted)
         ]
+        named = [one.revision for one in effective.earlier_revisions(own, entry.site)]
+        fix = postponed_fix(ctx, server, own, changes) if named else 0
+        fix = fix if fix in named else 0
+        if fix and (facts.links or (facts.ack and restarts.awaited_revision(facts.ack) == fix)):
+            wanted, fix = fix, 0
+            changes = [one for one in changes if restarts.applies_to_switch(one, running, wanted)]
         if (conditions := restarts.combine_conditions(change.conditions for change in changes)) is None:
             continue
         if conditions.period == restarts.DOCUMENT:
@@ -246,10 +265,23 @@ def _restart_of(
                     conditions, entry.site, state.document
                 )
             conditions = msgspec.structs.replace(conditions, period=cache.site_windows[entry.site])
-        found.append(Restart(wanted, conditions, tuple(sorted({change.revision for change in changes}))))
+        found.append(Restart(wanted, conditions, tuple(sorted({change.revision for change in changes})), fix))
     restart = max(found, key=lambda one: bool(one.conditions.period), default=None)
-    cache.restarts[server] = since, restart
+    cache.restarts[server] = key, restart
     return restart
+
+
+def postponed_fix(
+    ctx: context.RequestContext,
+    server: names.ServerId,
+    target: objects.Target,
+    changes: Sequence[objects.PendingChange],
+) -> int:
+    """Return the revision of the urgent fix that would wait for the later of a server's `changes`, or 0."""
+    holds = (tracks.held_by_other_track(ctx), (target.restart_policy or objects.RestartPolicy("")).hold)
+    fix = restarts.postponed_fix(changes, is_halted=any(hold.halts(server) for hold in holds))
+    # After a recovery, a server owes all changes, although it may be past the fix.
+    return fix if fix > (last_version(ctx, server) or names.NO_VERSION).revision else 0
 
 
 def restarts_by_server(
@@ -272,6 +304,11 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
         return ()
     view = ctx.convergence
     known = {entry.name: server for server, entry in view.targets.items()}
+    returning = {  # these servers will run an earlier revision again, of which the oldest counts
+        (server, unconfirmed): owed.change.revision
+        for unconfirmed, owed in sorted(returns_of(ctx.root.state), key=lambda one: -one[1].change.revision)
+        for server in owed.servers
+    }
 
     def owes(server: names.ServerName, change: objects.PendingChange) -> bool:
         revision, links = (
@@ -280,7 +317,7 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
         )
         if change.withdrawn:  # an offline canary may have started the revision without reporting it
             return revision == change.revision or (revision < change.revision and not links)
-        return revision < change.revision
+        return returning.get((server, revision), revision) < change.revision
 
     remaining = (
         PendingChange(
@@ -294,8 +331,8 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
 
 def compact_changes(changes: Sequence[PendingChange]) -> tuple[PendingChange, ...]:
     """Combine changes that can no longer be reverted. Each server keeps one entry for the changes up to the last one
-    that decides its window, and one entry for the later changes. An urgent change that precedes a window stays apart,
-    because `urgent_fixes` delivers it alone.
+    that decides its window, and one entry for the later changes. An urgent change that precedes another change stays
+    apart, because the server starts it alone if the other one has to wait.
 
     If that leaves too many entries, those with equal conditions are merged under the highest of their revisions. A
     server that has started its own change without reporting it then applies the same conditions to its next restart.
@@ -343,23 +380,11 @@ def _split_at_window_decision(
         number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
     )
     split = max(deciding, default=0)
-    fixed = (
-        urgent_prefix_length(changes[: split - 1]) if split and changes[split - 1].conditions.period else 0
-    )
+    may_wait = split and not restarts.overrides_halt(changes[split - 1].conditions)
+    fixed = restarts.urgent_prefix_length(changes[: split - 1]) if may_wait else 0
     for part, members in enumerate((changes[:fixed], changes[fixed:split], changes[split:])):
         if (conditions := restarts.combine_conditions(change.conditions for change in members)) is not None:
             yield part, members[-1].revision, conditions
-
-
-def urgent_prefix_length(changes: Sequence[objects.PendingChange]) -> int:
-    """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
-    combined = (
-        restarts.combine_conditions(one.conditions for one in changes[:count])
-        for count in range(len(changes) + 1)
-    )
-    return max(
-        (count for count, owed in enumerate(combined) if owed and restarts.overrides_halt(owed)), default=0
-    )
 
 
 def with_edited_window(

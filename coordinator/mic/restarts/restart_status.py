@@ -49,6 +49,8 @@ def describe_for_site(
             text = f"will start revision {name}{_describe_timing(ctx, restart, server)}"
             if not (is_delivered or ctx.convergence.facts[server].links):
                 text = _describe_undelivered(ctx, server, restart) or text
+            if restart.fix:
+                text += f"; the urgent revision {restart.fix} starts first, without a window"
             by_text.setdefault(text, []).append(targets[server].name)
     if len(by_text) == 1:
         return next(iter(by_text))

@@ -1,14 +1,15 @@
 """Finds the servers that owe an urgent fix behind a later release, so that they can get the fix alone.
 
 A server runs one whole revision. If it was offline during an urgent change, it would start that change only together
-with the later release, in its window. When the server reconnects, the target therefore offers it the fix's own revision,
-in the fields with which a staged rollout offers a revision to its canaries. That is not possible while a staged
-rollout, a prepared revision or a confirmation uses those fields.
+with the later release, in its window. The target therefore names the fix's own revision; see `earlier_revisions`.
+
+Components of 0.6.0 and before cannot read that. Their sites are offered the fix in the fields with which a staged rollout
+offers a revision to its canaries, unless a staged rollout, a prepared revision or a confirmation uses those fields.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 
-from coordinator import limits, names
+from coordinator import features, limits, names
 from coordinator.apitypes import problems
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, restart_status
@@ -21,16 +22,9 @@ PROBLEM = "urgent_fix"
 def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:
     """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
     assert state.content.target is not None
-    view, target, changes = (
-        ctx.convergence,
-        state.content.target.content,
-        pending.changes_of(ctx, state),
-    )
+    view, target, changes = ctx.convergence, state.content.target.content, pending.changes_of(ctx, state)
     fixing = set[str]().union(
         *(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions))
-    )
-    hold = (objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold).union(
-        tracks.held_by_other_track(ctx)
     )
     result = {}
     for server, entry in view.targets.items() if fixing else ():
@@ -43,25 +37,26 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
             for one in changes
             if entry.name in one.servers and restarts.applies_to_switch(one.change, runs, wanted)
         ]
-        if (fix := _newest_startable_revision(own, is_halted=hold.halts(server))) and not _has_same_document(
-            state, runs, fix
-        ):
+        fix = pending.postponed_fix(ctx, server, target, own)
+        if fix and not _has_same_document(state, runs, fix):
             result[server] = fix
     return result
-
-
-def _newest_startable_revision(changes: Sequence[objects.PendingChange], *, is_halted: bool) -> int:
-    """Return the newest of a server's pending changes that would start immediately if the later ones did not exist."""
-    owed = restarts.combine_conditions(change.conditions for change in changes)
-    if owed is None or restarts.overrides_halt(owed) or not (owed.period or is_halted):
-        return 0
-    count = pending.urgent_prefix_length(changes)
-    return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
 
 
 def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
     records = state.records
     return one in records and other in records and records[one].digest == records[other].digest
+
+
+def outdated_sites(ctx: context.RequestContext) -> frozenset[names.SiteName]:
+    """Return the sites at which an agent, a relay or another worker process cannot read `Target.earlier_revisions`."""
+    view = ctx.convergence
+    return frozenset(
+        entry.site
+        for server, entry in view.targets.items()
+        if (ack := view.facts[server].ack) is not None
+        and min((ack.speaks, *(one.speaks for one in ack.workers))) < features.EARLIER_REVISIONS.since
+    )
 
 
 def is_fix_slot_taken(state: mic_state.State) -> bool:
@@ -79,15 +74,18 @@ def offered_fix(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]
 
 
 def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
-    """Return what the target should offer now. The servers that have begun with a fix finish before the next fix."""
+    """Return what the target should offer to the `outdated_sites` now. The servers that have begun with a fix finish before the next fix."""
     state, view = ctx.state, ctx.convergence
     assert state.content.target is not None
     if is_fix_slot_taken(state):
         return 0, frozenset()
+    postponed = postponed_servers(ctx, state)
+    outdated = outdated_sites(ctx) if postponed else ()
     due = {
         server: revision
-        for server, revision in postponed_servers(ctx, state).items()
+        for server, revision in postponed.items()
         if revision in state.records
+        and view.targets[server].site in outdated
         and view.facts[server].links
         and not view.keeps_newer_revision(server)
         and not restart_status.frozen_until(ctx, objects.RestartConditions(), view.targets[server].site)
@@ -100,11 +98,12 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
 
 def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
     """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
-    targets = ctx.convergence.targets
+    targets, postponed = ctx.convergence.targets, postponed_servers(ctx, state)
+    blocked = outdated_sites(ctx) if postponed and is_fix_slot_taken(state) else ()
     return {
         targets[server].site: revision
-        for server, revision in postponed_servers(ctx, state).items()
-        if is_fix_slot_taken(state) or revision not in state.records
+        for server, revision in postponed.items()
+        if targets[server].site in blocked or revision not in state.records
     }
 
 
@@ -120,7 +119,7 @@ def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]
             PROBLEM,
             problems.WARNING,
             f"site {site} still lacks the urgent revision {revision}",
-            "a later release delays the fix, which cannot be delivered alone until the rollout in progress has ended"
+            "a later release delays the fix, which the site's older Tiercast cannot start alone until the rollout in progress has ended"
             if revision in ctx.state.records
             else "a later release delays the fix, whose own document is no longer stored",
             "tiercast rollout",

@@ -76,7 +76,7 @@ async def deliver(
     server = authenticate(ctx, wanted.server_id, signer)
     copies.reject_cloned_server(ctx, caller, wanted.server_id)
     reference = secret_references.Reference(wanted.name, wanted.pin)
-    documents = await revisions.distributed_documents(ctx)
+    documents = await revisions.distributed_documents(ctx, server.site)
     if server.state is not objects.AdmissionState.PLACED or not (
         any(reference in secret_references.of_server(document, server.name) for document in documents)
         or reference in await revisions.earlier_secrets_used_at_site(ctx, server)

@@ -11,13 +11,14 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.state import alert_destinations
 from coordinator.propagation.protocol import effective, objects
 
+_NO_SITE = names.SiteName("")
 _ByServer = Mapping[names.ServerName, frozenset[secret_references.Reference]]
 
 
 class _ExpandedDocumentCache:
     """Caches expanded documents, so that they are not expanded again for each server that requests a secret.
 
-    The cache covers the prepared revision, and the revision that servers restore if a change is not confirmed.
+    The cache covers the revisions that the target names besides the active one.
     """
 
     def __init__(self) -> None:
@@ -42,13 +43,21 @@ async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expa
     return None if document is None else expansion.expand(document)
 
 
-async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
-    """Return the expanded documents of the revisions that have been sent to the servers:
-
-    - The active revision.
-    - The prepared revision.
-    - The revision that servers restore if a change is not confirmed.
+async def distributed_documents(
+    ctx: context.RequestContext, site: names.SiteName = _NO_SITE
+) -> tuple[expansion.Expanded, ...]:
+    """Return the expanded documents of the revisions that have been sent to all servers, and of the earlier revisions
+    that the target names for `site`.
     """
+    state, documents = ctx.state, await _other_documents(ctx)
+    target = state.content.target
+    digests = {
+        one.digest for one in (() if target is None else effective.other_revisions(target.content, site))
+    }
+    return (state.expanded, *(one for digest, one in documents.items() if digest in digests))
+
+
+async def _other_documents(ctx: context.RequestContext) -> Mapping[names.Digest, expansion.Expanded]:
     state, cache = ctx.state, ctx.component(_ExpandedDocumentCache)
     pointers = () if state.content.target is None else effective.other_revisions(state.content.target.content)
     if cache.by_digest.keys() != {pointer.digest for pointer in pointers}:
@@ -59,7 +68,7 @@ async def distributed_documents(ctx: context.RequestContext) -> tuple[expansion.
                 if document is not None:
                     known[pointer.digest] = document
             cache.by_digest = known
-    return (state.expanded, *cache.by_digest.values())
+    return cache.by_digest
 
 
 class _EarlierSecretsCache:
@@ -145,11 +154,19 @@ async def live_documents(ctx: context.RequestContext) -> tuple[expansion.Expande
 
 
 async def live_references(ctx: context.RequestContext) -> dict[secret_references.Reference, set[str]]:
-    """Return the secret versions that the `live_documents` documents use, each with the names of the roles that use it."""
+    """Return the secret versions that the `live_documents` documents use, or that a site needs for an earlier revision in
+    the target, each with the names of the roles that use it.
+    """
     roles: dict[secret_references.Reference, set[str]] = {}
     for document in await live_documents(ctx):
         for reference, placed in secret_references.references_with_roles(document):
             roles.setdefault(reference, set()).add(placed.name)
+    target, documents = ctx.state.content.target, await _other_documents(ctx)
+    for earlier in () if target is None else target.content.earlier_revisions:
+        found = documents.get(earlier.pointer.digest)
+        for reference, placed in () if found is None else secret_references.references_with_roles(found):
+            if placed.site in earlier.sites:
+                roles.setdefault(reference, set()).add(placed.name)
     return roles
 
 

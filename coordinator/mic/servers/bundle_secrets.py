@@ -24,11 +24,10 @@ async def encrypt_secrets_for_servers(
     receive. Return the responses, and warnings about the secrets that cannot be included in the bundle.
     """
     responses, warnings = dict[str, bytes](), list[str]()
-    documents = await revisions.distributed_documents(ctx)
     for server_id, name in servers.items():
-        earlier = await revisions.earlier_secrets_used_at_site(
-            ctx, ctx.state.content.admissions[server_id].content
-        )
+        admission = ctx.state.content.admissions[server_id].content
+        documents = await revisions.distributed_documents(ctx, admission.site)
+        earlier = await revisions.earlier_secrets_used_at_site(ctx, admission)
         needed = sorted(
             earlier.union(*(secret_references.of_server(document, name) for document in documents))
         )

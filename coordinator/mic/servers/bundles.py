@@ -6,6 +6,8 @@ its whole site. Any other server may report only for itself. A receipt never mak
 never replaces a newer ack.
 """
 
+from collections.abc import Iterable
+
 import anyio.to_thread
 import msgspec
 
@@ -14,10 +16,12 @@ from coordinator.apitypes import bundles as api
 from coordinator.config import artifact_references, core_params, findings, release_labels
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
+from coordinator.mic.secrets import revisions
 from coordinator.mic.servers import bundle_secrets
 from coordinator.mic.state import keys
+from coordinator.mic.state import state as mic_state
 from coordinator.propagation import bundles
-from coordinator.propagation.protocol import ack_bounds, messages, objects
+from coordinator.propagation.protocol import ack_bounds, effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands
 from coordinator.support import bundle_file, job_messages, units, wording
@@ -44,7 +48,8 @@ async def create(
             "cannot create a bundle while the active revision is not confirmed, because the site would revert that revision",
             hint="run `tiercast confirm` first",
         )
-    documents = [state.body, *(() if state.prepared is None else (state.prepared.body,))]
+    earlier = effective.earlier_revisions(content.target.content, site)
+    documents = await _documents(ctx, state, earlier)
     admissions = sorted(content.admissions.values(), key=lambda admission: admission.content.serial)
     secrets, warnings = await bundle_secrets.encrypt_secrets_for_servers(ctx, members)
     bundle = bundles.Bundle(
@@ -64,7 +69,7 @@ async def create(
             for role in state.expanded.by_type.get(core_params.IC, ())
             if role.site == site and role.server and role.enabled
         },
-        _needed_artifact_names(ctx, site),
+        await _needed_artifact_names(ctx, site, earlier),
         secrets,
         _published_keys(ctx, site),
         ctx.clock.wall(),
@@ -85,11 +90,24 @@ async def create(
     )
 
 
-def _needed_artifact_names(ctx: context.RequestContext, site: names.SiteName) -> dict[str, str]:
-    """Return the names of the artifacts that a site needs, by digest. The release of Tiercast is left out once all
-    servers of the site have reported it.
+async def _documents(
+    ctx: context.RequestContext, state: mic_state.State, earlier: Iterable[objects.RevisionPointer]
+) -> list[bytes]:
+    """Return the distinct documents of the active, the prepared and the `earlier` revisions."""
+    bodies = [state.body, None if state.prepared is None else state.prepared.body]
+    bodies += [await ctx.body(pointer.revision) for pointer in earlier]
+    return list(dict.fromkeys(body for body in bodies if body))
+
+
+async def _needed_artifact_names(
+    ctx: context.RequestContext, site: names.SiteName, earlier: Iterable[objects.RevisionPointer]
+) -> dict[str, str]:
+    """Return the names of the artifacts that a site needs for the active and the `earlier` revisions, by digest. The
+    release of Tiercast is left out once all servers of the site have reported it.
     """
-    used = [used for role, used in artifact_references.in_use(ctx.state.expanded) if role.site == site]
+    documents = [ctx.state.expanded, *[await revisions.expanded(ctx, one.revision) for one in earlier]]
+    uses = (use for document in filter(None, documents) for use in artifact_references.in_use(document))
+    used = [reference for role, reference in uses if role.site == site]
     release, view = release_labels.current(ctx.state.document), ctx.convergence
     acks = [view.facts[server].ack for server, entry in view.targets.items() if entry.site == site]
     if release and any(

@@ -149,6 +149,11 @@ def _check_target(signed: Iterable[mirror.AnySigned], problems: list[str]) -> na
         problems.append(
             f"the target record refers to the prepared revision {prepared.revision}, but no record matches its document"
         )
+    problems.extend(
+        f"the target record refers to the earlier revision {pointer.revision}, but no record matches its document"
+        for pointer in (one.pointer for one in target.earlier_revisions)
+        if pointer.revision not in records or records[pointer.revision].digest != pointer.digest
+    )
     return target.version
 
 

@@ -5,6 +5,7 @@ kept only in this coordinator's memory.
 import anyio
 
 from coordinator import names
+from coordinator.config import model
 from coordinator.propagation.child import prepared_body
 
 
@@ -17,6 +18,8 @@ class PrepareResponses:
         """Each server's response, or the reason why there is none."""
         self.relays: dict[names.LinkId, prepared_body.PrepareStatus | str] = {}
         """Each connected site relay's response, or the reason why there is none."""
+        self.document: model.Document | None = None
+        """The revision's document, which assigns roles to applications. It is decoded for the first problem."""
         self.time = float("-inf")
         """The monotonic time of the last request, in seconds."""
         self.turn = anyio.Lock()
@@ -27,3 +30,4 @@ class PrepareResponses:
         """
         if self.digest != digest:
             self.digest, self.servers, self.relays, self.time = digest, {}, {}, float("-inf")
+            self.document = None

@@ -133,6 +133,7 @@ def is_plain_successor(new: objects.Target, record: objects.Record, held: object
     return (
         new.prepared is None
         and new.unconfirmed is None
+        and not new.earlier_revisions
         and record.digest == new.active.digest
         and record.describes_active_revision(new)
         and new.follows(held)

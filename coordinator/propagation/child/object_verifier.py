@@ -107,11 +107,10 @@ class Verifier:
         self.bodies = shelf
         self.keyring = signing.Keyring(cluster, content.trust.content)
         self._check = check
-        self.holding = prepared_body.Prefetch()
+        self._prefetches = prepared_body.Prefetches(own)
+        self.holding = self._prefetches.prepared
         self._holds = False
         self._entitled: Callable[[], bool] = _always
-        self._staged_held: tuple[names.Digest, bytes] | None = None
-        self._validating: tuple[names.Digest, bytes] | None = None
         self._storing_held: tuple[names.Digest, bytes] | None = None
         self._parent: names.LinkId | None = None
         """The connection on which chunks of the prepared revision's document are requested."""
@@ -143,11 +142,13 @@ class Verifier:
         them any more.
         """
 
-    def enable_prefetch(self, entitled: Callable[[], bool] = _always) -> None:
-        """Start prefetching the document of any revision that is prepared but not yet active. Prefetching pauses
-        while the callback `entitled` returns False.
+    def enable_prefetch(
+        self, entitled: Callable[[], bool] = _always, server: names.ServerId | None = None
+    ) -> None:
+        """Start prefetching the documents of the prepared revision and of the earlier revisions for the site of
+        `server`, which defaults to `own`. Prefetching pauses while the callback `entitled` returns False.
         """
-        self._holds, self._entitled = True, entitled
+        self._holds, self._entitled, self._prefetches.server = True, entitled, server or self._own
         self._start_prefetch(self.content)
 
     def take_excerpt(self, digest: names.Digest, excerpt: bytes) -> None:
@@ -252,9 +253,9 @@ class Verifier:
             pull = self._pending_target.next_pull("" if base in self.excerpted else base)
             if pull is not None:
                 outputs.append(events.Send((self._pending_target.link,), pull))
-        if self._storing is None and (self._staged or self._staged_held is not None):
+        if self._storing is None and (self._staged or self._prefetches.unstored):
             outputs.append(self._flush())
-        if self.holding.stage is prepared_body.DownloadStage.COMING:
+        if self._prefetches.is_in_use:
             outputs += self._pull_prepared()
         return outputs
 
@@ -329,7 +330,7 @@ class Verifier:
         if wanted is None and current is not None:
             wanted = next_target.PendingTarget(link, current)
         if wanted is not None and wanted.target.raw in offer.objects:
-            runs = effective.find_by_digest(wanted.target.content, offer.runs)
+            runs = effective.find_by_digest(wanted.target.content, offer.runs, offer.runs_revision)
             if runs != wanted.runs:
                 wanted = next_target.PendingTarget(link, wanted.target, runs=runs)
             same = wanted.target is current and runs == self.content.runs
@@ -353,9 +354,9 @@ class Verifier:
             self._pending_target is None
             and self._storing is None
             and not self._staged
-            and self._staged_held is None
+            and not self._prefetches.unstored
             and self._refused is None
-            and self.holding.pointer is None
+            and not self._prefetches.is_in_use
         )
 
     def _store_directly(
@@ -446,11 +447,11 @@ class Verifier:
 
     def on_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
-        prefetch_outputs = (
-            self._add_prepared_chunk(chunk)
-            if self.holding.stage is prepared_body.DownloadStage.COMING
-            else ()
-        )
+        prefetch_outputs = [
+            output
+            for one in self._prefetches.in_progress()
+            for output in self._add_prefetched_chunk(one, chunk)
+        ]
         return (*prefetch_outputs, *self._add_chunk(link, chunk), *self._next_outputs())
 
     def _add_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
@@ -487,7 +488,7 @@ class Verifier:
         if refusal is not None:
             return self._reject_target(wanted, refusal)
         wanted.assembly = None
-        self._staged_held = (wanted.previous.digest, body)
+        self._prefetches.unstored[wanted.previous.digest] = body, b""
         return ()
 
     def _take(
@@ -513,7 +514,8 @@ class Verifier:
         call this method at every heartbeat.
         """
         self._parent = parent
-        self.holding.retry_stalled()
+        for download in self._prefetches:
+            download.retry_stalled()
         requests: tuple[Output, ...] = ()
         if self._beats_without_room is not None:
             self._beats_without_room += 1
@@ -526,50 +528,40 @@ class Verifier:
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
-    def _add_prepared_chunk(self, chunk: messages.Chunk) -> Sequence[Output]:
-        body = self.holding.add_chunk(chunk, self.bodies.get(chunk.base) if chunk.base else None)
+    def _add_prefetched_chunk(
+        self, download: prepared_body.Prefetch, chunk: messages.Chunk
+    ) -> Sequence[Output]:
+        body = download.add_chunk(chunk, self.bodies.get(chunk.base) if chunk.base else None)
         if body is None:
             return ()
         if self.relays:
-            self.holding.cache_encoding(self.bodies, self.content.digest)
-        self._validating = (self.holding.digest, body)
+            download.cache_encoding(self.bodies, self.content.digest)
+        self._prefetches.unvalidated[download.digest] = body, download.frame[1]
         if len(body) > AT_ONCE_BYTES:
-            return (events.Validate(self.holding.digest, body, self._check),)
-        self._record_validation(self._check(body))
+            return (events.Validate(download.digest, body, self._check),)
+        self._prefetches.record_validation(download.digest, self._check(body))
         return ()
 
     def on_validated(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
         """Handle the result of validating a large prefetched document in the background. The result is ignored if
-        the document no longer belongs to the prepared revision.
+        the target no longer names the document.
         """
-        if self._validating is None or self._validating[0] != digest or digest != self.holding.digest:
+        if digest not in self._prefetches.unvalidated:
             return ()
-        self._record_validation(refusal)
+        self._prefetches.record_validation(digest, refusal)
         return tuple(self._next_outputs())
-
-    def _record_validation(self, refusal: Refusal | None) -> None:
-        body, self._validating = self._validating, None
-        if refusal is None:
-            self._staged_held = body
-        else:
-            self.holding.mark_refused(refusal)
 
     def _pull_prepared(self) -> Sequence[Output]:
         if self._parent is None or self._pending_target is not None or not self._entitled():
             return ()
-        pull = self.holding.next_pull(self.content.digest)
+        download = next(iter(self._prefetches.in_progress()), None)
+        pull = None if download is None else download.next_pull(self.content.digest)
         return () if pull is None else (events.Send((self._parent,), pull),)
 
     def _start_prefetch(self, content: mirror.Content) -> None:
-        """If the signed target announces a prepared revision, start prefetching the document of that revision."""
-        if content.target is None:
-            return
-        pointer = content.target.content.prepared
-        self.holding.set_revision(pointer, held=pointer is not None and pointer.digest in self.bodies)
-        if self._staged_held is not None:
-            needed = (self.holding.digest, *next_target.digests_needed_for_revert(self._newest_target()))
-            if self._staged_held[0] not in needed:
-                self._staged_held = None  # of the revision that was prepared before
+        """Start prefetching the documents that the signed target names besides the active one."""
+        reverting = next_target.digests_needed_for_revert(self._newest_target())
+        self._prefetches.follow_target(content, self.bodies, reverting)
 
     # --- storing ---------------------------------------------------------------------------------------------------
 
@@ -587,14 +579,14 @@ class Verifier:
         frame, self._frame = self._frame, _NO_FRAME
         is_prefetch = not batch  # a new target does not depend on space for a prepared body
         if is_prefetch:
-            body = self._storing_held = self._staged_held
-            self._staged_held, frame = None, (self.holding.frame[0], "", self.holding.frame[1])
+            digest, (document, packed) = self._prefetches.unstored.popitem()
+            body = self._storing_held = digest, document
+            frame = digest, "", packed
         elif body is not None:
             self.bodies.add(*body)
         self._storing_body = None if is_prefetch or body is None else body[0]
         keep = self.bodies.digests  # bodies that exist are not stored again, so they stay on the disk
-        if self.holding.pointer is not None:
-            keep += (self.holding.pointer.digest,)
+        keep += self._prefetches.digests
         raws: dict[str, bytes] = {}
         for signed in batch:
             raws[mirror.ledger_key(signed)] = signed.raw
@@ -624,9 +616,9 @@ class Verifier:
         old, new = before.target, after.target
         version, digest = after.version, after.digest
         moved = version != before.version or digest != before.digest
-        if self._holds and new is not old:
+        if self._holds and (new is not old or after.admissions is not before.admissions):
             self._start_prefetch(after)
-        if moved or self.holding.stage is not prepared_body.DownloadStage.NOTHING:
+        if moved or self._prefetches.is_in_use:
             self._evict_unused(before.digest, digest)
         if not moved:
             return (_CHANGED, *outputs, *self._next_outputs())
@@ -657,17 +649,13 @@ class Verifier:
         self._storing_held = None
         if refusal is None:
             self.bodies.add(digest, body)
+        self._prefetches.record_storing(digest, problem)
         wanted = self._pending_target
         if wanted is not None and wanted.previous is not None and wanted.previous.digest == digest:
             if refusal is not None:
                 self._beats_without_room = 0
                 return self._reject_target(wanted, refusal)
             return self._accept_if_documents_cached(wanted, wanted.begin_active_download())
-        if digest == self.holding.digest:
-            if refusal is not None:
-                self.holding.mark_refused(Refusal(prepared_body.NO_ROOM, problem))
-            else:
-                self.holding.mark_stored()
         return ()
 
     def _evict_unused(self, before: names.Digest, after: names.Digest) -> None:
@@ -675,7 +663,7 @@ class Verifier:
         deltas.
         """
         previous = next_target.digests_needed_for_revert(self.content.target, self._newest_target())
-        self.bodies.retain(frozenset((before, after, self.holding.digest, *self.in_use, *previous)))
+        self.bodies.retain(frozenset((before, after, *self._prefetches.digests, *self.in_use, *previous)))
         self.excerpted.intersection_update(self.bodies.digests)
 
     def has_rejected(self, serial: names.Serial) -> bool:
@@ -691,11 +679,13 @@ class Verifier:
             self._pending_target = None
         if link == self._parent:
             self._parent = None
-            self.holding.on_disconnect()
+            for download in self._prefetches:
+                download.on_disconnect()
 
     def allow_refetch(self) -> None:
         """Allow a rejected target or prepared document to be fetched again. This is called after a `retry` command
         or a change on this machine.
         """
         self._refused = None
-        self.holding.allow_refetch()
+        for download in self._prefetches:
+            download.allow_refetch()

@@ -1,5 +1,5 @@
 """Prefetches the document of the prepared revision in the background. A prepared revision is distributed in advance
-but does not run yet.
+but does not run yet. The earlier revisions that the target names for a site are fetched in the same manner.
 
 This module never changes the accepted version. When the revision is activated later, its document is already on the
 server, so only one small object has to be sent. The document is reported as `held` only after it has been validated
@@ -7,18 +7,20 @@ and stored.
 
 Invariants:
 
-- Only the prepared revision of the newest target is pulled.
+- Only the revisions of the newest target are pulled.
 - A document that fails validation is neither stored nor pulled again. A document that did not fit on the disk is
   retried.
 - `Prefetch.status` reports any problem until the document is stored.
 """
 
 import enum
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.propagation.protocol import events, messages, objects
+from coordinator.propagation import mirror
+from coordinator.propagation.protocol import effective, events, messages, objects
 from coordinator.propagation.transfer import encoding
 
 Refusal = events.Refusal
@@ -60,6 +62,15 @@ class PrepareStatus(msgspec.Struct, frozen=True):
     troubles: tuple[Problem, ...] = ()
     progress: str = ""
     """How far the download of the revision's artifacts has come."""
+    downloading: Mapping[str, str] = {}
+    """The `progress` of each application that lacks an artifact. The roles of all other applications have been checked."""
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        return self.troubles
+
+    def with_problems(self, problems: Iterable[Problem]) -> "PrepareStatus":
+        return msgspec.structs.replace(self, troubles=tuple(problems))
 
 
 class DownloadStage(enum.Enum):
@@ -209,3 +220,70 @@ class Prefetch:
         result = () if refusal is None else (Problem("", refusal.code, refusal.detail),)
         revision = 0 if self.pointer is None else self.pointer.revision
         return PrepareStatus(revision, self.digest, self.stage.value, result)
+
+
+class Prefetches:
+    """The downloads of the prepared revision and of a site's earlier revisions. A parent serves one request of a
+    connection at a time, so they take place in that order.
+    """
+
+    def __init__(self, server: names.ServerId | None) -> None:
+        self.server = server
+        """The server whose site decides which earlier revisions are fetched."""
+        self.prepared = Prefetch()
+        self.earlier: dict[names.Digest, Prefetch] = {}
+        self.unvalidated: dict[names.Digest, tuple[bytes, bytes]] = {}
+        """The complete documents that are being validated, each with its zstd frame if that is known."""
+        self.unstored: dict[names.Digest, tuple[bytes, bytes]] = {}
+        """The same for the valid documents that wait to be stored."""
+
+    @property
+    def is_in_use(self) -> bool:
+        return self.prepared.pointer is not None or bool(self.earlier)
+
+    def __iter__(self) -> Iterator[Prefetch]:
+        return iter((self.prepared, *self.earlier.values()))
+
+    @property
+    def digests(self) -> tuple[names.Digest, ...]:
+        return tuple(one.digest for one in self if one.pointer is not None)
+
+    def in_progress(self) -> list[Prefetch]:
+        """Return the downloads whose documents have not been stored yet."""
+        return [one for one in self if one.stage is DownloadStage.COMING]
+
+    def follow_target(
+        self, content: mirror.Content, stored: Container[str], reverting: Collection[names.Digest]
+    ) -> None:
+        """Fetch the documents that the target names for the site, except for the `stored` ones. `reverting` are further
+        documents that may be waiting to be stored.
+        """
+        if content.target is None:
+            return
+        target, own = content.target.content, self.server and content.admissions.get(self.server)
+        pointer, site = target.prepared, own.content.site if own else names.SiteName("")
+        self.prepared.set_revision(pointer, held=pointer is not None and pointer.digest in stored)
+        pointers = {one.digest: one for one in effective.earlier_revisions(target, site)}
+        self.earlier = {digest: self.earlier.get(digest) or Prefetch() for digest in pointers}
+        for digest, download in self.earlier.items():
+            download.set_revision(pointers[digest], held=digest in stored)
+        for waiting in filter(None, (self.unvalidated, self.unstored)):
+            for digest in waiting.keys() - {*self.digests, *reverting}:
+                del waiting[digest]
+
+    def record_validation(self, digest: names.Digest, refusal: Refusal | None) -> None:
+        """Queue a validated document for storing, or record why it was rejected."""
+        document = self.unvalidated.pop(digest)
+        if refusal is None:
+            self.unstored[digest] = document
+            return
+        for download in (one for one in self if one.digest == digest):
+            download.mark_refused(refusal)
+
+    def record_storing(self, digest: names.Digest, problem: str) -> None:
+        """Record that a document has been stored, or the `problem` that has prevented it."""
+        for download in (one for one in self if one.digest == digest):
+            if problem:
+                download.mark_refused(Refusal(NO_ROOM, problem))
+            else:
+                download.mark_stored()

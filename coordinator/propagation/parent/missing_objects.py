@@ -209,8 +209,8 @@ def build_offer_frames(
     for piece in before:
         offers.append(messages.Offer(piece, None, after))
         after = max((serials[raw] for raw in piece if raw in serials), default=after)
-    runs = "" if content.runs is None else content.runs.digest
-    return [*offers, messages.Offer(last, body, after, runs)]
+    runs = ("", 0) if content.runs is None else (content.runs.digest, content.runs.revision)
+    return [*offers, messages.Offer(last, body, after, *runs)]
 
 
 def max_numbers(numbers: objects.SerialNumbers, other: objects.SerialNumbers) -> objects.SerialNumbers:

@@ -7,7 +7,7 @@ Every server runs the active revision, with these exceptions:
 - If `Target.unconfirmed` is set, each server reverts to the previous revision when its confirmation timeout
   expires.
 - If `Target.restart_policy` is set, a server may keep its revision until the conditions of its restart are met (see
-  `restarts`). The server agent makes that decision.
+  `restarts`). In the meantime, it may run one of `Target.earlier_revisions`. The server agent makes both decisions.
 
 Invariants:
 
@@ -111,21 +111,32 @@ def is_reached_by_staged_rollout(
     return early.below > 0 and position(target.generation, revision, server) < early.below
 
 
-def other_revisions(target: objects.Target) -> tuple[objects.RevisionPointer, ...]:
-    """Return the non-active revisions that a server may have to run. There are at most two:
+def earlier_revisions(
+    target: objects.Target, site: names.SiteName | None = None
+) -> tuple[objects.RevisionPointer, ...]:
+    """Return the earlier revisions that a target names for a site, or for any site."""
+    return tuple(one.pointer for one in target.earlier_revisions if site is None or site in one.sites)
+
+
+def other_revisions(
+    target: objects.Target, site: names.SiteName | None = None
+) -> tuple[objects.RevisionPointer, ...]:
+    """Return the non-active revisions that a server of a site, or of any site, may have to run:
 
     - The prepared revision.
     - The previous revision, to which the server reverts if the active revision is not confirmed.
+    - The earlier revisions that the target names.
     """
     previous = None if target.unconfirmed is None else target.unconfirmed.previous
-    return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
+    return (*filter(None, (target.prepared, previous)), *earlier_revisions(target, site))
 
 
-def find_by_digest(target: objects.Target, digest: str) -> objects.RevisionPointer | None:
+def find_by_digest(target: objects.Target, digest: str, revision: int = 0) -> objects.RevisionPointer | None:
     """Look up a revision by its digest among the target's non-active revisions (see `other_revisions`). Return None if there
-    is no match.
+    is no match. `revision` chooses between revisions that have the same document.
     """
-    return next((pointer for pointer in other_revisions(target) if pointer.digest == digest), None)
+    matching = (pointer for pointer in other_revisions(target) if pointer.digest == digest)
+    return next((pointer for pointer in matching if revision in {0, pointer.revision}), None)
 
 
 def version(target: objects.Target, pointer: objects.RevisionPointer) -> names.Version:

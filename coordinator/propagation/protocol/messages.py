@@ -401,6 +401,8 @@ class Offer(Frame, frozen=True, tag=4):
     """The digest of the revision that a server agent's workers must run, if that is not the target's active
     revision.
     """
+    runs_revision: int = 0
+    """The number of that revision, because several revisions of the target can have the same document."""
 
 
 class Pull(Frame, frozen=True, tag=5):

@@ -216,6 +216,25 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     """The servers that a joint release of several applications holds back."""
 
 
+class EarlierRevision(msgspec.Struct, frozen=True, array_like=True):
+    """An earlier revision that the servers of some sites may have to run while a later one waits for its window. Only
+    those sites store the revision.
+    """
+
+    pointer: RevisionPointer
+    sites: tuple[names.SiteName, ...]
+
+
+class Return(msgspec.Struct, frozen=True, array_like=True):
+    """Selects the servers that were waiting for a release when an unconfirmed revision withdrew that release. If the
+    revision is reverted, these servers return to the revision that they ran, and wait again.
+    """
+
+    unconfirmed: int
+    waiting: PendingChange
+    """The servers, the revision that they ran, and the conditions with which they waited."""
+
+
 class Target(msgspec.Struct, frozen=True, array_like=True):
     """The object that says which revision is active and which revision is prepared. The active coordinator signs
     it.
@@ -257,6 +276,9 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """
     recent_mode: str = ""
     """The compatibility mode 0.5 or 0.6, if the system is in one. Read it with `SignedTarget.recent_mode`."""
+    earlier_revisions: tuple[EarlierRevision, ...] = ()
+    """The revisions of the urgent fixes that servers owe, of the secrets that sites use, and of `returns`."""
+    returns: tuple[Return, ...] = ()
 
     @property
     def restart_policy(self) -> RestartPolicy | None:

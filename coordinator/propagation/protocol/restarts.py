@@ -6,10 +6,14 @@ changes are therefore combined:
 
 - The newest change that sets or overrides a maintenance window decides the window.
 - The highest `keep` applies, unless a newer change restarts its servers together.
+
+An urgent change does not wait for a later one. The server starts the urgent change's own revision first; see
+`postponed_fix`.
 """
 
 import enum
 import functools
+import itertools
 import re
 import zlib
 from collections.abc import Collection, Iterable, Sequence
@@ -109,11 +113,35 @@ def conditions(
     """
     if window.pending is None:
         return window.conditions_of_0_3 if wanted > runs else None
-    changes = [change for change in window.pending if applies_to_switch(change, runs, wanted)]
+    changes = (change for change in window.pending if applies_to_switch(change, runs, wanted))
+    return combine_conditions(change.conditions for change in changes_of_server(changes, servers, server))
+
+
+def changes_of_server(
+    changes: Iterable[objects.PendingChange], servers: Collection[names.ServerName], server: names.ServerName
+) -> list[objects.PendingChange]:
+    """Return the changes that select a server. `servers` are all servers in the document of the active revision."""
     if server not in servers:
-        return combine_conditions(change.conditions for change in changes if server in change.others)
+        return [change for change in changes if server in change.others]
     index = sum(name < server for name in servers)
-    return combine_conditions(change.conditions for change in changes if _server_bitmask(change) >> index & 1)
+    return [change for change in changes if _server_bitmask(change) >> index & 1]
+
+
+def urgent_prefix_length(changes: Sequence[objects.PendingChange]) -> int:
+    """Return the largest number of a server's first changes that would together start as an urgent change, or 0."""
+    combined = itertools.accumulate((one.conditions for one in changes), _merge_conditions)
+    return max((count for count, owed in enumerate(combined, 1) if overrides_halt(owed)), default=0)
+
+
+def postponed_fix(changes: Sequence[objects.PendingChange], *, is_halted: bool) -> int:
+    """Return the newest of a server's pending changes that is urgent, but would wait for the window or the halted
+    rollout of a later one. Return 0 if there is none.
+    """
+    owed = combine_conditions(change.conditions for change in changes)
+    if owed is None or overrides_halt(owed) or not (owed.period or is_halted):
+        return 0
+    count = urgent_prefix_length(changes)
+    return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
 
 
 def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.RestartConditions | None:

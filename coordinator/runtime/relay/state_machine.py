@@ -80,7 +80,7 @@ class Relay:
         """
         self.verifier = object_verifier.Verifier(content, shelf, me.cluster, check, floor=floor)
         self.verifier.relays = True
-        self.verifier.enable_prefetch()
+        self.verifier.enable_prefetch(server=me.server_id)
         self.subscriber = subscriber.Subscriber(me, self.verifier, boot=0)
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
         self.asks = requests.RequestTracker()

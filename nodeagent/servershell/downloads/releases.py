@@ -17,7 +17,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator import role as role_contract
 from coordinator.artifacts import messages, retention, store
-from coordinator.config import artifact_references
+from coordinator.config import applications, artifact_references
 from coordinator.config.artifact_references import ByRole, Reference
 from coordinator.hop import driver
 from coordinator.hop.artifacts import artifact_cache, download
@@ -108,7 +108,7 @@ class ArtifactDownloader:
 
     async def check_prepared(self, status: prepared_body.PrepareStatus) -> prepared_body.PrepareStatus | None:
         """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
-        return a copy of `status` that includes the download progress.
+        return a copy of `status` that includes the download progress of each application.
         """
         needed = await self._tracker.current(with_fallbacks=False)
         items = None if needed is None else needed.revisions.get(names.Digest(status.digest))
@@ -120,9 +120,17 @@ class ArtifactDownloader:
             for role, download in pending.items()
             if download.failure
         )
-        progress = next(iter(pending.values())).detail
+        site = self._shell.revisions.documents.site_excerpt(
+            names.Digest(status.digest), self._shell.admission
+        )
+        downloading = {
+            applications.of_role(site.document, role): one.detail for role, one in pending.items() if site
+        }
         return msgspec.structs.replace(
-            status, stage=prepared_body.DownloadStage.COMING.value, troubles=problems, progress=progress
+            status.with_problems(problems),
+            stage=prepared_body.DownloadStage.COMING.value,
+            progress=next(iter(pending.values())).detail,
+            downloading=downloading,
         )
 
     # --- fetching -----------------------------------------------------------------------------------------------------

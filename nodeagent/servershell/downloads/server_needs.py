@@ -42,7 +42,7 @@ class Tracker:
             )
         if own is None or target is None or shell.revisions.is_looking_up:
             return None
-        named = needs.revisions(target.content, target.content.active.digest)
+        named = needs.revisions(target.content, target.content.active.digest, own.site)
         keys = [(digest, own.name) for digest in named]
         found = {key: self._items.get(key) or self._read_document(key[0], own) for key in keys}
         self._items = {key: items for key, items in found.items() if items is not None}
@@ -51,7 +51,9 @@ class Tracker:
             if (items := self._items_still_in_use(digest, own)) is not None:
                 documents[digest] = items
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
-        return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, documents)
+        return needs.of_server(
+            target.content, running, documents, fallbacks, shell.role_acks, {*named, *documents}
+        )
 
     def _read_document(
         self, digest: names.Digest, own: objects.Admission

@@ -30,6 +30,10 @@ _LOG = logs.Log("servershell")
 Ask = Callable[[str, bytes], Awaitable[tuple[str, bytes]]]
 
 
+class _StagePendingError(errors.UnreachableError):
+    """The wanted revision is about to change, so the responses of the peers do not settle the lookup."""
+
+
 class SiteRevisionLookup:
     """Looks up the revision of the site whenever the server agent needs it."""
 
@@ -69,8 +73,13 @@ class SiteRevisionLookup:
         """Make one attempt for an application, and give up if the attempt fails after the time `until`."""
         if not revision.is_looking_up or (own := self._machine.admission) is None:
             return
+        wanted = revision.desired_content(own).version
         try:
+            if revision.lacks_prepared(own):
+                _raise_unreachable("the staged revision has not arrived")
             found = await self._store_document(await self._attempt(revision, own))
+            if revision.desired_content(own).version != wanted or revision.lacks_prepared(own):
+                return  # the result says nothing about the revision that is wanted now
         except errors.UnreachableError as problem:
             if self._env.clock.monotonic() >= until:
                 _LOG.warning(
@@ -100,8 +109,13 @@ class SiteRevisionLookup:
             if one.is_waiting and one.version < content.version
         }
         finished = [name for name, one in reports.items() if one.version >= content.version]
+        serial = self._machine.content.numbers.target
+        if any(one.version > content.version and one.target > serial for one in reports.values()):
+            _raise_unreachable("another server of the site has a newer target")
         try:
             found = await self._from_coordinator(application, max(waiting.values(), default=names.NO_VERSION))
+        except _StagePendingError:
+            raise
         except errors.UnreachableError:
             if not waiting and (not addresses or len(finished) < len(addresses)):
                 raise
@@ -139,7 +153,7 @@ class SiteRevisionLookup:
         """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
         first, generation = await self._fetch_chunk(application, 0), self._machine.content.version.generation
         if first.is_pending:
-            _raise_unreachable(
+            raise _StagePendingError(
                 "the coordinator has yet to put this server into the stage of the one that it replaces"
             )
         if not first.revision or names.Version(generation, first.revision) <= newer_than:

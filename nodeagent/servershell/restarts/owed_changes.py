@@ -1,4 +1,6 @@
-"""Selects the pending changes of the target that set the conditions of one switch. The module is pure."""
+"""Selects the pending changes of the target that set the conditions of one switch, and the earlier revision that a server
+runs before it makes that switch. The module is pure.
+"""
 
 import msgspec
 
@@ -19,6 +21,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
     roles_from: int
     """See `Kept.roles_from`."""
     timer: revert_timer.RevertTimer
+    application: str = applications.DEFAULT
 
     def conditions(self, server: names.ServerName) -> objects.RestartConditions | None:
         """Return the conditions under which a server may make the switch, or None if there are none."""
@@ -29,6 +32,11 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             self.desired,
         )
         servers = () if restart_policy is None else site_reader.server_names(self.active_body)
+        if self.timer.expired and wanted > runs:
+            # The unconfirmed revision may have ended the wait of a server that has since returned.
+            returned = (one for one in self._returns(server) if one.waiting.revision == runs.revision)
+            if (entry := next(returned, None)) is not None:
+                return entry.waiting.conditions
         if self.roles_from and wanted < runs and restart_policy is not None:
             # The revision that is taken back may have withdrawn a change for which the server was waiting.
             owed = restarts.conditions(restart_policy, servers, server, self.roles_from, wanted.revision)
@@ -42,6 +50,52 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             if restart_policy is None
             else restarts.conditions(restart_policy, servers, server, since, wanted.revision)
         )
+
+    def _returns(self, server: names.ServerName) -> list[objects.Return]:
+        if not self.target.returns or self.runs.generation != self.target.generation:
+            return []
+        servers = site_reader.server_names(self.active_body)
+        return [
+            one
+            for one in self.target.returns
+            if one.waiting.application in {"", self.application}
+            and restarts.changes_of_server((one.waiting,), servers, server)
+        ]
+
+    def revision_to_return_to(self, server: names.ServerName) -> int:
+        """If the switch leaves an unconfirmed revision and would start a release outside its window, return the revision
+        that the server ran before. Otherwise, return 0.
+        """
+        for entry in self._returns(server):
+            if self.runs.revision == entry.unconfirmed != self.desired.revision:
+                earlier = names.Version(self.runs.generation, entry.waiting.revision)
+                owed = msgspec.structs.replace(self, runs=earlier).conditions(server)
+                return earlier.revision if owed is not None and owed.period else 0
+        return 0
+
+    def postponed_fix(self, own: objects.Admission) -> int:
+        """Return the revision of an urgent fix that would wait for the rest of the switch, or 0."""
+        if (restart_policy := self.target.restart_policy) is None or not restart_policy.pending:
+            return 0
+        since = self.runs.revision if self.runs.generation == self.desired.generation else 0
+        changes = restarts.changes_of_server(
+            (
+                one
+                for one in restart_policy.pending
+                if restarts.applies_to_switch(one, since, self.desired.revision)
+            ),
+            site_reader.server_names(self.active_body),
+            own.name,
+        )
+        fix = restarts.postponed_fix(changes, is_halted=restart_policy.hold.halts(own.server_id))
+        return fix if fix > self.runs.revision else 0  # after a recovery, a server may be past the fix
+
+    def for_next_start(self, own: objects.Admission, version: names.Version) -> "RevisionSwitch":
+        """Return the switch whose conditions apply if the server starts `version` first. Only an urgent fix has
+        conditions of its own.
+        """
+        is_fix = version != self.desired and self.postponed_fix(own) == version.revision
+        return msgspec.structs.replace(self, desired=version) if is_fix else self
 
     def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.RestartConditions | None:
         """Return the conditions of a rotation, for a server that has joined its site since the rotation was applied."""

@@ -8,6 +8,7 @@ coordinator is not involved, so these rules also hold at a site that is offline:
 - The server of a provider, such as the database, switches before the servers of its clients.
 - As soon as one partner uses the new version, the others follow, whatever their window, freeze or rollout says. They
   still restart one at a time.
+- A server that has missed a rotation follows its partners to that rotation's revision, even if the next one is waiting.
 """
 
 import math
@@ -88,6 +89,19 @@ def for_switch(
             )
         )
     return Rotation(tuple(secrets), partners, is_provider) if secrets else None
+
+
+def is_version_in_use(
+    rotation: Rotation, reports: Mapping[names.ServerName, Progress], later_pins: Collection[str]
+) -> bool:
+    """Return whether the partners use a version of a secret that `rotation` introduces, and that a later revision with
+    the versions `later_pins` replaces again.
+    """
+    replaced = tuple(secret for secret in rotation.secrets if secret.pin not in later_pins)
+    partners = Partners()
+    partners.set_rotation(msgspec.structs.replace(rotation, secrets=replaced))
+    partners.record_reports(reports, 0.0)
+    return partners.any_uses_new_secret
 
 
 class Partners:

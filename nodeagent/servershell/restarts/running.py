@@ -6,7 +6,7 @@ document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
 processes keep their current configuration. A revision that is due still waits while it would endanger data
-(`data_guard`). If the document has applications, all of this applies to each of them separately (`running_set`).
+(`data_guard`). An urgent fix does not wait for a later revision (`earlier_revisions`). If the document has applications, all of this applies to each of them separately (`running_set`).
 
 A server that has no record of what it ran starts nothing while its site may be waiting for a change. It first looks up
 the revision that its site runs (`downloads.site_revision`), and then waits like the other servers.
@@ -28,6 +28,7 @@ from coordinator.propagation.protocol import by_application, effective, messages
 from nodeagent.servershell.restarts import (
     data_guard,
     deferral,
+    earlier_revisions,
     joining,
     owed_changes,
     planning,
@@ -85,6 +86,7 @@ class RevisionTracker:
         self._kept: effective.KeptRevision | None = None
         self._is_upgrade_staged = False
         self.keep = owed_changes.KeepOfSwitch()
+        self.earlier = earlier_revisions.EarlierRevisionChoice()
         self.roles_from = 0
         """See `Kept.roles_from`."""
         self.is_guess = False
@@ -280,7 +282,7 @@ class RevisionTracker:
         """
         waiting, is_divided = self.deferral.schedule, self.documents.has_several_applications
         is_in_transit = self._awaits_document(own) or (
-            wanted.digest == self.content.digest and self._lacks_prepared(own)
+            wanted.digest == self.content.digest and self.lacks_prepared(own)
         )
         if is_divided and waiting is not None and is_in_transit:
             return
@@ -320,6 +322,7 @@ class RevisionTracker:
         self.has_data = self.data_guard.has_data(own, self.content)
         if self.deferral.schedule is None:
             self._whole = None
+            self.earlier.forget_partners()
 
     def application_excerpt(self, digest: names.Digest, own: objects.Admission) -> expansion.Expanded | None:
         """Return the site's excerpt of a document, in which the servers run only this application's roles."""
@@ -371,8 +374,38 @@ class RevisionTracker:
         )
 
     def desired_content(self, own: objects.Admission | None) -> mirror.Content:
-        """Return the configuration that this server should run, ignoring any maintenance window. During a staged
-        rollout or after an auto-revert, this may not be the configuration of the active revision.
+        """Return the configuration that this server should start next, ignoring any maintenance window."""
+        newest, current = self._newest_content(own), self.content
+        if own is None or newest.target is None or not newest.target.content.earlier_revisions:
+            return newest
+        if (
+            current.target is None
+            or current.digest == newest.digest
+            or self.is_lost
+            or self.earlier.has_older_workers
+        ):
+            return newest
+        named = effective.earlier_revisions(newest.target.content, own.site)
+        stored = [pointer for pointer in named if pointer.digest in self._verifier.bodies]
+        if not stored or (switch := self._switch_to(self.view(newest.target.content), newest)) is None:
+            return newest
+        excerpt = functools.partial(self.application_excerpt, own=own)
+        pointer = self.earlier.choose(own, switch, stored, (current.digest, newest.digest), excerpt)
+        return newest if pointer is None else newest.with_running(pointer)
+
+    def _switch_to(
+        self, target: objects.Target, wanted: mirror.Content
+    ) -> owed_changes.RevisionSwitch | None:
+        if (active_body := self._verifier.bodies.get(target.active.digest)) is None:
+            return None
+        versions = self.content.version, wanted.version
+        return owed_changes.RevisionSwitch(
+            target, active_body, *versions, self.roles_from, self.revert_timer, self.application
+        )
+
+    def _newest_content(self, own: objects.Admission | None) -> mirror.Content:
+        """Return the configuration that this server should run in the end. During a staged rollout or after an
+        auto-revert, this may not be the configuration of the active revision.
         """
         content = self._verifier.content
         target = None if content.target is None else self.view(content.target.content)
@@ -440,13 +473,13 @@ class RevisionTracker:
         server must not start the active revision in the meantime, even if it is still waiting to start the staged one.
         """
         target = self._verifier.content.target
-        if target is None or self.content.target is None or not self._lacks_prepared(own):
+        if target is None or self.content.target is None or not self.lacks_prepared(own):
             return False
         # An urgent change takes a waiting release along, but never an upgrade of Tiercast.
         is_current = self.content.digest == target.content.active.digest
         return self.content.runs is not None or not (is_current or self._is_upgrade_staged)
 
-    def _lacks_prepared(self, own: objects.Admission | None) -> bool:
+    def lacks_prepared(self, own: objects.Admission | None) -> bool:
         """Return whether this server should run the prepared revision, and is still fetching its document."""
         target = self._verifier.content.target
         if own is None or target is None or self.refused or self.revert_timer.expired:
@@ -470,21 +503,22 @@ class RevisionTracker:
             target.restart_policy is None and not self.revert_timer.expired
         ):
             return None
-        active_body, new_body = map(self._verifier.bodies.get, (target.active.digest, wanted.digest))
+        move, new_body = (
+            self._switch_to(target, self._newest_content(own)),
+            self._verifier.bodies.get(wanted.digest),
+        )
         old, new = (
             self.application_excerpt(self.content.digest, own),
             self.application_excerpt(wanted.digest, own),
         )
         active = self.documents.site_excerpt(target.active.digest, own)
-        if not (old and new and active and active_body and new_body) or self._awaits_document(own):
+        if not (old and new and active and move and new_body) or self._awaits_document(own):
             return None
-        if wanted.runs is not None:
+        if wanted.runs is not None and wanted.runs not in effective.earlier_revisions(target):
             self._is_upgrade_staged = self._upgrades(active, new)
         if not self.affects(old, new, own.name):
             return None
-        move = owed_changes.RevisionSwitch(
-            target, active_body, self.content.version, wanted.version, self.roles_from, self.revert_timer
-        )
+        move = move.for_next_start(own, wanted.version)
         owed = move.conditions(own.name) or move.conditions_of_partners(
             rotation.for_switch(old, new, own.name)
         )
@@ -527,11 +561,11 @@ class RevisionTracker:
         """
         target = self.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
-        if (
-            target is None
-            or unconfirmed is None
-            or self.content.runs != unconfirmed.previous
-            or not self.revert_timer.expired
+        if target is None or unconfirmed is None or not self.revert_timer.expired:
+            return ""
+        earlier = (one.waiting.revision for one in target.content.returns)
+        if (runs := self.content.runs) is None or (
+            runs != unconfirmed.previous and runs.revision not in earlier
         ):
             return ""
         when = "before a restart" if self.revert_timer.restarted else f"within {unconfirmed.seconds:g} s"

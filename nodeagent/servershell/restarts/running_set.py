@@ -29,6 +29,8 @@ class RevisionTrackers:
         self.default = running.RevisionTracker(server, accepted, floor)
         self.documents = self.default.documents
         self.by_name = {applications.DEFAULT: self.default}
+        self.has_older_workers = False
+        """See `EarlierRevisionChoice.has_older_workers`."""
         self.records: Callable[[], Iterable[records.Record]] = tuple
         """See `data_guard.Guard.records`."""
         self.default.data_guard.records = lambda: self.records()  # noqa: PLW0108 the attribute is set later
@@ -113,7 +115,19 @@ class RevisionTrackers:
         """Decide which revision each application runs; see `Running.choose`."""
         target = self._verifier.content.target
         timer_starts = target is not None and self.default.revert_timer.update(target.content, now)
+        while self._start_due_revisions(own, now):
+            pass
+        self._verifier.in_use = frozenset(self.digests.values())
+        named = () if target is None else (target.content.active, *effective.other_revisions(target.content))
+        self.documents.retain_only(self._verifier.in_use.union(pointer.digest for pointer in named))
+        return timer_starts
+
+    def _start_due_revisions(self, own: objects.Admission | None, now: float) -> bool:
+        """Return whether an application has started an earlier revision, so that its next revision begins to wait."""
         self._sync_trackers_with_target(own)
+        before = {one: one.content.version for one in self.by_name.values()}
+        for one in before:
+            one.earlier.has_older_workers = self.has_older_workers
         due = {name: wanted for name, one in self.by_name.items() if (wanted := one.due_revision(own, now))}
         reasons = self._conflicts(due, own)
         if renewing := [
@@ -129,10 +143,9 @@ class RevisionTrackers:
             self._sync_trackers_with_target(
                 own
             )  # a switch may have ended the difference that kept a role with its application
-        self._verifier.in_use = frozenset(self.digests.values())
-        named = () if target is None else (target.content.active, *effective.other_revisions(target.content))
-        self.documents.retain_only(self._verifier.in_use.union(pointer.digest for pointer in named))
-        return timer_starts
+        target = self._verifier.content.target
+        earlier = () if target is None else effective.earlier_revisions(target.content)
+        return any(one.content.runs in earlier and one.content.version != ran for one, ran in before.items())
 
     def _sync_trackers_with_target(self, own: objects.Admission | None) -> None:
         if (target := self._verifier.content.target) is None:

@@ -105,6 +105,8 @@ class RestartScheduler:
     def on_partner_reports(self, event: events.PartnersResponded, now: float) -> list[Output]:
         """Handle the progress of the servers that share a rotated secret."""
         self._deferral.on_partner_reports(event.reports, now)
+        if self._running.earlier.record_partner_reports(event.reports):
+            return [ChooseRevisionAgain()]
         return self._advance(now)
 
     def _ask_program(self, now: float) -> list[Output]:

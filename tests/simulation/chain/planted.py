@@ -310,7 +310,7 @@ def running_job_loses_its_artifact():
     "repair_line site=b1; slow_line site=b1; cut_line_at_next_start site=b1; wait seconds=70"
 )
 def revert_lacks_its_artifact():
-    def omit_previous(digests, target, runs):
+    def omit_previous(digests, target, runs, *_site):
         previous = target.unconfirmed and target.unconfirmed.previous.digest
         return [digest for digest in digests if digest != previous or digest == runs]
 

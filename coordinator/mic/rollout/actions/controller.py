@@ -10,9 +10,9 @@ from coordinator.mic.config import prepare_status, returning, reverts, revision_
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending, urgent_fixes
+from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
-from coordinator.mic.rollout.planning import observation, owed_releases
+from coordinator.mic.rollout.planning import observation, owed_releases, returns
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
@@ -39,7 +39,8 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     if write_back.target_lacks_application(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
-    views, delays = tracks.busy_contexts(ctx), []
+    delays = [await _update_earlier_revisions(ctx)]
+    views = tracks.busy_contexts(ctx)
     for own in views:
         try:
             delays.append(await _reconcile_track(own))
@@ -49,6 +50,20 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
             _LOG.warning("rollout delayed", reason=problem.message)
             delays.append(TURNS_POLL_S)
     return min((delay for delay in delays if delay is not None), default=None)
+
+
+async def _update_earlier_revisions(ctx: context.RequestContext) -> float | None:
+    """Let the earlier revisions in the target follow the servers' reports, and return the seconds until the next attempt."""
+    state = ctx.state
+    if state.content.target is None or not ctx.settled:
+        return None
+    target, named = state.content.target.content, earlier_revisions.required(ctx, state)
+    if (named, await returns.after_commit(ctx, state)) != (target.earlier_revisions, target.returns):
+        async with ctx.write_lock:
+            txn = transaction.Transaction(ctx, None)
+            txn.sign_new_target()  # the commit updates both lists
+            await txn.commit()
+    return TURNS_POLL_S if named else None
 
 
 async def _reconcile_track(ctx: context.RequestContext) -> float | None:
@@ -83,7 +98,7 @@ async def _update_restart_delays(ctx: context.RequestContext) -> bool:
 
 
 async def _update_urgent_fix_offer(ctx: context.RequestContext) -> bool:
-    """Update the urgent fix that the target offers to reconnected servers, and return whether there is one."""
+    """Update the urgent fix that the target offers to older agents, and return whether there is one."""
     target = ctx.state.content.target
     if target is None or not ctx.settled or not (pending.has_pending_restarts(ctx) or target.content.early):
         return False

@@ -25,6 +25,7 @@ from coordinator.mic.rollout.planning import (
     owed_releases,
     policy_inputs,
     replicas,
+    returns,
     strategy,
     withdrawn_changes,
 )
@@ -441,6 +442,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     rules forbid the rollback.
     """
     ctx, unconfirmed = txn.ctx, txn.target.unconfirmed
+    txn.reverts_unconfirmed = unconfirmed is not None and record.reverted_automatically
     issued = 0 if record.migration is None else record.migration.done
     if record.steps and not record.activated:
         txn.record_outcome(record, ABORTED)
@@ -466,16 +468,8 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         revision = transaction.NewRevision(
             document, change_plan.difference, undo_notes.revision_message(record, reason)
         )
-        undone = record.own_revision
         await activate_without_rollout(txn, revision, policy, undone=_own_pending_revision(ctx, record))
-        if waiting := await withdrawn_changes.undone_conditions(
-            ctx, undone, change_plan.difference.affected_servers
-        ):
-            txn.set_restart_policy(
-                conditions.with_changes(
-                    txn.state, withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
-                )
-            )
+        await _restore_waits(txn, record, change_plan.difference)
         _hurry_undo(txn, record, change_plan.difference.affected_servers)
         issued -= 1
     txn.add_event(record, State.ABORTED, reason)
@@ -488,6 +482,19 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         issued = len(return_steps)
     txn.update_legacy_summaries(record)  # the stages or the confirmation of this step have ended
     return _reversed_migration_record(txn, record, return_steps, issued)
+
+
+async def _restore_waits(txn: transaction.Transaction, record: Record, undo: diff.Difference) -> None:
+    """Let the servers wait again for the changes that a reverted rollout had withdrawn."""
+    ctx = txn.ctx
+    if waiting := await withdrawn_changes.undone_conditions(ctx, record.own_revision, undo.affected_servers):
+        restored = withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
+        txn.set_restart_policy(conditions.with_changes(txn.state, restored))
+    if txn.reverts_unconfirmed and txn.target.returns:
+        changes = returns.with_restored_waits(
+            ctx, pending.changes_of(ctx, txn.state), record.previous.revision
+        )
+        txn.set_restart_policy(conditions.with_changes(txn.state, changes))
 
 
 def _own_pending_revision(ctx: context.RequestContext, record: Record) -> int:

@@ -18,8 +18,8 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import faults, owed_releases, restart_queue, strategy, windows
+from coordinator.mic.restarts import earlier_revisions, pending
+from coordinator.mic.rollout.planning import faults, owed_releases, restart_queue, returns, strategy, windows
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.rollout.tracks import composition, renumbering, scopes, write_back
 from coordinator.mic.secrets import upkeep, versions
@@ -74,6 +74,8 @@ class Transaction:
         self.request_digest = request_digest
         self.secrets: tuple[versions.VersionToRollOut, ...] = ()
         """The new versions of secrets that the transaction stores."""
+        self.reverts_unconfirmed = False
+        """Whether the transaction reverts an unconfirmed change automatically; see `returns`."""
         self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
@@ -235,19 +237,33 @@ class Transaction:
         return summary
 
     async def offer_urgent_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
-        """Let some servers run an earlier revision instead of the active one; see `urgent_fixes`. With the revision 0,
-        end the offer.
-        """
-        body = await self.ctx.body(revision) if revision else None
-        if body is None:
-            self.sign_new_target(prepared=None, early=None)
-            return
+        """Offer an urgent fix to servers of 0.6.0 and before; see `urgent_fixes`. With the revision 0, end the offer."""
+        pointer = await self._serve_revision(revision) if revision else None
+        early = pointer and objects.EarlyServers(servers=tuple(sorted(servers)))
+        self.sign_new_target(prepared=pointer, early=early)
+
+    async def _serve_revision(self, revision: int) -> objects.RevisionPointer | None:
+        """Let servers download an earlier revision. Return None if its document is not stored."""
+        if (body := await self.ctx.body(revision)) is None:
+            return None
         pointer = objects.RevisionPointer(revision, self.state.records[revision].digest, len(body))
         self.ctx.bodies.add(pointer.digest, body)
         self._second_schema[revision] = kept_source.uses_tiercast2_rules(
             self.ctx, await kept_source.files_of_revision(self.ctx, revision)
         )
-        self.sign_new_target(prepared=pointer, early=objects.EarlyServers(servers=tuple(sorted(servers))))
+        return pointer
+
+    async def _name_earlier_revisions(self) -> None:
+        """Update `Target.returns` and `Target.earlier_revisions` in the state of the whole system."""
+        returning = await returns.after_commit(self.ctx, self.state, is_reverted=self.reverts_unconfirmed)
+        if returning != self.target.returns:
+            self.sign_new_target(returns=returning)
+        if (named := earlier_revisions.required(self.ctx, self.state)) != self.target.earlier_revisions:
+            for pointer in {one.pointer for one in named}.difference(
+                effective.earlier_revisions(self.target)
+            ):
+                await self._serve_revision(pointer.revision)
+            self.sign_new_target(earlier_revisions=named)
 
     async def activate(
         self,
@@ -325,6 +341,7 @@ class Transaction:
             self.target.restart_policy,
             write_back.target_of(whole).restart_policy if self.ctx.applications else None,
         )
+        needed.update(one.revision for one in effective.earlier_revisions(write_back.target_of(whole)))
         return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
 
     async def _mark_overwritten_untried(self) -> None:
@@ -642,7 +659,10 @@ class Transaction:
             joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
             await self._merge_track_into_system()
             await self._update_application_delays(joint)
+            await self._name_earlier_revisions()
             self._sign()
+        else:
+            await self._name_earlier_revisions()
         await self._write()
 
     async def _write(self) -> None:

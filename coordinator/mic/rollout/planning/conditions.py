@@ -199,7 +199,8 @@ def _pending_entries(
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _servers_relocating_data(ctx, change.difference)
     downloading = rotations.awaiting_downloads(ctx, change.difference)
-    has_conditions = policy.window or policy.keep or policy.skip_frozen
+    is_fix = kind == restarts.URGENT and policy.respects_windows  # its entry protects it from later windows
+    has_conditions = policy.window or policy.keep or policy.skip_frozen or is_fix
     if not (has_conditions or postponing or relocating or downloading or earlier):
         return ()
     servers = _affected(ctx, change)
@@ -225,6 +226,7 @@ def _pending_entries(
         if (
             periods[entry.site]
             or keep
+            or is_fix
             or entry.site in frozen
             or (entry.name in downloading and entry.name not in simultaneous)
             or (entry.name in postponing and entry.name not in simultaneous)

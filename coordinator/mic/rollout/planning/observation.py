@@ -2,13 +2,11 @@
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import prepare
-from coordinator.config import applications
 from coordinator.config.changes import diff
 from coordinator.config.migration import admin_endpoints, kinds, steps
 from coordinator.mic.config import plan, prepare_status, returning
@@ -377,20 +375,6 @@ def needs_server_checks(ctx: context.RequestContext, record: Record) -> bool:
     return is_untried and record.current is not None and not record.activated
 
 
-async def _prepare_problems(
-    ctx: context.RequestContext, record: Record, server: prepare.Checked
-) -> Sequence[prepare.Trouble]:
-    """Return why a server cannot run the prepared revision, without the faults of other applications' roles."""
-    if not ctx.applications:
-        return server.troubles
-    document = (await restart_queue.expanded_revision(ctx, ctx.state, record.version.revision)).document
-    return [
-        one
-        for one in server.troubles
-        if not one.role or applications.of_role(document, names.RoleName(one.role)) in ctx.applications
-    ]
-
-
 async def _check_servers_can_run(
     ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | decide.Stop | None:
@@ -398,8 +382,8 @@ async def _check_servers_can_run(
         return None
     every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
     for server in every:
-        if server.state == "refused" and (problems := await _prepare_problems(ctx, record, server)):
-            causes = "; ".join(problem.message for problem in problems)
+        if server.state == "refused":
+            causes = "; ".join(problem.message for problem in server.troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
         affected: dict[str, names.ServerId] = {

@@ -9,7 +9,7 @@ from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
-from coordinator.mic.restarts import projection, rotations
+from coordinator.mic.restarts import projection, rotations, urgent_fixes
 from coordinator.mic.rollout.planning import replicas, strategy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import rollout_record
@@ -50,7 +50,9 @@ def for_restarts(
         yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record))
         if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
             message = f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
-            yield from _note(REVERT, message, (one for one in moved if one.earlier_window and one.is_changed))
+            outdated = urgent_fixes.outdated_sites(ctx)  # see `planning.returns` for all other sites
+            waiting = (one for one in moved if one.earlier_window and one.is_changed)
+            yield from _note(REVERT, message, (one for one in waiting if one.server.site in outdated))
 
 
 def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> Iterator[forecast.Note]:

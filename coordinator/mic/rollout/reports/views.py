@@ -393,11 +393,12 @@ def _blocking(
 
 
 async def describe_prepared(
-    ctx: context.RequestContext, _caller: context.Caller, _request: prepare.Look
+    ctx: context.RequestContext, _caller: context.Caller, request: prepare.Look
 ) -> prepare.PreparedView:
-    """Return how far each server has got with checking the prepared revision. Raises `NotFoundError` if no
-    revision is prepared.
+    """Return how far each server has got with checking the prepared revision, or the part of it that belongs to an
+    application's release. Raises `NotFoundError` if no revision is prepared.
     """
+    own = selection.track_for_application(ctx, request.application) if request.application else ctx
     prepared = ctx.state.prepared
     if prepared is None:
         raise errors.NotFoundError(
@@ -408,4 +409,4 @@ async def describe_prepared(
         raise errors.NotFoundError(
             f"revision {prepared.record.revision} is no longer prepared", hint=SHOW_HISTORY
         )
-    return prepare_status.view(ctx, prepared)
+    return prepare_status.view(own, prepared)

@@ -91,6 +91,19 @@ class Scope:
                     location.server for one in changes for location in (one.old, one.new) if location
                 )
 
+    def servers_losing_values(
+        self, old: expansion.Expanded, new: expansion.Expanded
+    ) -> set[names.ServerName]:
+        """Return the servers on which a role has a value of the revision in the document `old`, but not in `new`."""
+        return {
+            location.server
+            for value, changes in self._role_changes_by_value.items()
+            for change in changes
+            if _has_value(old, change, value) and not _has_value(new, change, value)
+            for location in (change.old, change.new)
+            if location
+        }
+
     @functools.cached_property
     def _role_changes_by_value(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:
         result: dict[_Value, list[diff.RoleChange]] = {}

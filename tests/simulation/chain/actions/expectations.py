@@ -39,10 +39,10 @@ def expect_summary(world, server, text, absent):
         raise BrokenPromiseError("story", f"the status on {server} is:\n{result.output}")
 
 
-@registry.action(weight=0, command=("status",), text=("",), absent=("",))
-def expect_command(world, command, text, absent):
+@registry.action(weight=0, command=("status",), text=("",), absent=("",), fails=(0,))
+def expect_command(world, command, text, absent, fails):
     """Run a command that restarts nothing, and check what it prints."""
-    result = world.tiercast(*command.split(), must=True)
+    result = world.tiercast(*command.split(), must=not fails)
     if text not in (output := result.output + result.errors) or (absent and absent in output):
         raise BrokenPromiseError("story", f"`tiercast {command}` printed:\n{output}")
 

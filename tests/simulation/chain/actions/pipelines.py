@@ -49,11 +49,38 @@ def run_pipeline(world, what, options):
 @registry.action(weight=0, site=registry.site, options=("",), status=(0,))
 def merge(world, site, options, status):
     """For stories: change a site's tax with `--wait scheduled`, which must promptly exit with this status."""
-    number, began = world.number, KERNEL.now
-    result = world.apply(
-        lambda wanted: wanted["sites"][site]["variables"].update(tax=str(number)),
-        f"{options} {WAIT}",
+    number = world.number
+    _merge(world, lambda wanted: wanted["sites"][site]["variables"].update(tax=str(number)), options, status)
+
+
+@registry.action(weight=0, options=("",), status=(0,))
+def merge_signs(world, options, status):
+    """For stories: the same for a release of the signs."""
+    number = world.number
+    _merge(
+        world,
+        lambda wanted: wanted["variables"].update(sign_version=str(number)),
+        f"--app signs {options}",
+        status,
     )
+
+
+@registry.action(weight=0, options=("",), status=(5,))
+def merge_missing_command(world, options, status):
+    """For stories: the same for a release of the shop whose command no server has. No later change has that release."""
+    before = world.document
+    _merge(
+        world,
+        lambda wanted: wanted["templates"]["shop"]["params"].update(command=["/missing"]),
+        options,
+        status,
+    )
+    world.document = before
+
+
+def _merge(world, edit, options, status):
+    began = KERNEL.now
+    result = world.apply(edit, f"{options} {WAIT}")
     if result.status != status or KERNEL.now - began > PROMPT_S:
         raise BrokenPromiseError(
             "story",

@@ -55,7 +55,7 @@ class Checker:
         """
         for own in applications.views(self._records):
             releases.check_identity(own, sight.rollout, now)
-            releases.check_fixes(own, sight.problems, now)
+            releases.check_fixes(own, now)
         releases.check_blame(self._records, sight.rollout)
         calls.check(self._records, sight.servers, now)
         applications.check_delays(self._records, now, wall)

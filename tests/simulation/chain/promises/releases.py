@@ -235,12 +235,8 @@ def _lacks(run, fix, later):
     )
 
 
-def check_fixes(records, problems, now):
-    """`problems` are the open problems of `tiercast status`."""
-    named = {problem["site"] for problem in problems if problem["kind"] == "urgent_fix"}
+def check_fixes(records, now):
     for run, fix in missing_fixes(records, now, REACH_S):
-        if run.site in named and records.excuse("P12: a problem names the branch", run):
-            continue
         raise BrokenPromiseError("P12", f"{run} still lacks the urgent change {fix.number}")
 
 

@@ -242,7 +242,25 @@ async def test_a_repair_is_evaluated_by_its_own_programs(chain, version, state):
 # --- urgent fixes that an offline branch owes ------------------------------------------------------------------------------
 
 
-async def test_a_branch_gets_its_urgent_fix_alone_and_the_later_releases_in_its_window(chain):
+async def run_0_6(chain, *servers):
+    for server in servers:
+        chain.agents[server].speaks = 7
+    await chain.run(4)
+
+
+async def miss_a_fix(chain, **options):
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("fix"), 30, urgent=True, **options)
+    await chain.change(document("v2"), 10, window=NIGHT)
+
+
+def earlier_revisions(chain):
+    return [(one.pointer.revision, one.sites) for one in chain.target.earlier_revisions]
+
+
+@pytest.mark.parametrize("older", [(), ("b1",), ("b1", "b2")])
+async def test_a_branch_gets_its_urgent_fix_alone_and_the_later_releases_in_its_window(chain, older):
+    await run_0_6(chain, *older)
     await chain.set_line("b", is_up=False)
     await chain.change(document("fix"), 30, urgent=True)
     await chain.change(document("v2"), 10, window=NIGHT)
@@ -256,10 +274,49 @@ async def test_a_branch_gets_its_urgent_fix_alone_and_the_later_releases_in_its_
     assert chain.versions() == "v3 v3 v3 v3 fix fix"
 
 
-async def test_the_plan_and_a_problem_name_a_branch_that_cannot_get_its_fix_alone(chain):
+@pytest.mark.parametrize("options", [{}, {"keep": 0}])
+async def test_the_target_names_a_fix_during_a_staged_release_until_its_branch_has_started_it(chain, options):
+    await miss_a_fix(chain, **options)
+    response = await chain.change(document("v3"), 10, window=NIGHT, **PILOT)
+    assert "postpones" not in response["plan_text"]
+    assert (earlier_revisions(chain), list(urgent_fixes.open_problems(chain.ctx))) == ([(3, ("b",))], [])
+    await chain.set_line("b", is_up=True)
+    await chain.run(30)
+    assert (chain.versions(), earlier_revisions(chain)) == ("fix fix fix fix fix fix", [])
+
+
+async def test_a_branch_finishes_the_turns_of_its_fix_after_its_line_has_failed_again(chain):
+    await miss_a_fix(chain)
+    await chain.set_line("b", is_up=True)
+    await chain.run(2)
+    assert "v1" in chain.versions()
     await chain.set_line("b", is_up=False)
-    await chain.change(document("fix"), 30, urgent=True)
-    await chain.change(document("v2"), 10, window=NIGHT)
+    assert (await chain.dark_sites(30), chain.versions()) == (set(), "fix fix fix fix fix fix")
+
+
+async def test_a_new_coordinator_serves_the_document_of_an_owed_fix(chain):
+    await miss_a_fix(chain)
+    await chain.fail_over()
+    assert chain.target.earlier_revisions[0].pointer.digest in chain.ctx.bodies
+
+
+async def test_the_offer_to_an_older_branch_ends_when_the_branch_is_upgraded(chain):
+    await run_0_6(chain, "b1", "b2")
+    await miss_a_fix(chain)
+    chain.start_s = 20.0, 20.0
+    await chain.set_line("b", is_up=True)
+    await chain.run(4)
+    assert (chain.target.prepared.revision, earlier_revisions(chain)) == (3, [])
+    chain.agents["b1"].speaks = chain.agents["b2"].speaks = 8
+    await chain.fail_over()
+    await chain.run(4)
+    assert (chain.target.prepared, earlier_revisions(chain)) == (None, [(3, ("b",))])
+    assert (await chain.dark_sites(60), chain.versions()) == (set(), "fix fix fix fix fix fix")
+
+
+async def test_the_plan_and_a_problem_name_an_older_branch_that_cannot_get_its_fix_alone(chain):
+    await run_0_6(chain, "b2")
+    await miss_a_fix(chain)
     assert list(urgent_fixes.open_problems(chain.ctx)) == []
     response = await chain.change(document("v3"), 10, window=NIGHT, **PILOT)
     assert "unchanged; postpones an urgent fix at b\n" in response["plan_text"]

@@ -260,3 +260,27 @@ def pulled(tier: Tier, offer: messages.Offer) -> list[object]:
             assert chunk is not None
             outputs += tier.verifier.on_chunk(PARENT, chunk)
     return outputs
+
+
+def test_a_server_stores_the_earlier_revisions_of_its_own_site_and_the_prepared_one() -> None:
+    tier = Tier()
+    tier.verifier.enable_prefetch(server=cluster.sid("n2"))
+    prepared, own, other = (tier.pointer(text, 2) for text in ("prepared", "own", "other"))
+    earlier = (
+        objects.EarlierRevision(own, (names.SiteName("north"),)),
+        objects.EarlierRevision(other, (names.SiteName("central"),)),
+    )
+    tier.takes(tier.moves(prepared=prepared, earlier_revisions=earlier))
+    assert tier.disk == {MADE.digest, prepared.digest, own.digest}
+    tier.takes(tier.activates(tier.pointer("next", 3)))
+    assert own.digest in tier.disk
+    assert own.digest in tier.verifier.bodies
+
+
+def test_a_worker_process_tells_apart_two_revisions_with_the_same_document() -> None:
+    tier = Tier()
+    tier.verifier.led = True
+    fix, prepared = tier.pointer("same", 2), tier.pointer("same", 4)
+    offer = tier.moves(prepared=prepared, earlier_revisions=(objects.EarlierRevision(fix, ()),))
+    tier.takes(msgspec.structs.replace(offer, runs=fix.digest, runs_revision=fix.revision))
+    assert tier.verifier.content.runs == fix

@@ -6,10 +6,12 @@ from typing import cast
 import pytest
 
 from coordinator import names
+from coordinator.config import expansion
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import shell
-from nodeagent.servershell.checks import prepare_check, rehearsal
+from nodeagent.servershell.checks import prepare_check, prepared_checks, rehearsal
+from tests.support import two_teams
 
 pytestmark = pytest.mark.anyio
 FIRST = objects.RevisionPointer(1, names.Digest("1" * 64), 5)
@@ -49,9 +51,32 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
         machine=machine,
         _catalogue={},
         _releases=SimpleNamespace(check_prepared=downloaded),
+        _prepared_checks=prepared_checks.PreparedChecks(),
         _layout=None,
         _prepares_second_schema=lambda: False,
         _env=SimpleNamespace(launcher=None),
     )
     reported = await shell.ServerShell._check_prepared(cast("shell.ServerShell", one), None)
     assert reported == prepared_body.PrepareStatus(1, FIRST.digest, "held", (PROBLEM,))
+
+
+async def test_an_application_is_checked_once_while_another_one_downloads(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    checked = []
+
+    async def run_check(_stage: rehearsal.CheckEnv, placed: expansion.PlacedRole) -> str:
+        checked.append(placed.name)
+        return ""
+
+    monkeypatch.setattr(prepare_check, "check_body", lambda *_given: ())
+    monkeypatch.setattr(rehearsal, "run_check", run_check)
+    teams = await two_teams.Teams().open(two_teams.source())
+    stage = cast("rehearsal.CheckEnv", SimpleNamespace(server="north-a", catalogue={}))
+    checks, complete = prepared_checks.PreparedChecks(), prepared_body.PrepareStatus(1, FIRST.digest, "held")
+    partial = prepared_body.PrepareStatus(1, FIRST.digest, "coming", (), "1 of 2 MB", {"shop": "1 of 2 MB"})
+    for _ in range(2):
+        assert await checks.with_problems(partial, stage, teams.ctx.state.body, None) == partial
+    assert sorted(checked) == ["north-relay", "north-signs"]
+    await checks.with_problems(complete, stage, teams.ctx.state.body, None)
+    assert "north-shop" in checked

@@ -1,0 +1,92 @@
+"""Works out which earlier revisions the target names, and for which sites.
+
+The coordinator only makes these revisions available. Each server agent decides whether it runs one
+(`servershell.restarts.earlier_revisions`), so the choice also works while the site is offline.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from coordinator import names
+from coordinator.mic.request import context, tracks
+from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending, restart_status, urgent_fixes
+from coordinator.mic.state import state as mic_state
+from coordinator.propagation.protocol import objects, restarts
+
+_Need = tuple[int, names.SiteName]
+
+
+def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objects.EarlierRevision, ...]:
+    """Return `Target.earlier_revisions` for a state of the whole system."""
+    needs = set(_for_returns(ctx, state))
+    for view, own in _applications_with_fixes_or_rotations(ctx, state):
+        needs.update(_for_fixes(view, own), _for_missed_rotations(view, own))
+    outdated = urgent_fixes.outdated_sites(ctx) if needs else ()
+    sites: dict[int, list[names.SiteName]] = {}
+    for revision, site in sorted(needs):
+        if revision in state.records and site not in outdated:
+            sites.setdefault(revision, []).append(site)
+    records = (state.records[revision] for revision in sites)
+    return tuple(
+        objects.EarlierRevision(
+            objects.RevisionPointer(one.revision, one.digest, one.size_bytes), tuple(sites[one.revision])
+        )
+        for one in records
+    )
+
+
+def _applications_with_fixes_or_rotations(
+    ctx: context.RequestContext, state: mic_state.State
+) -> Iterator[tuple[context.RequestContext, mic_state.State]]:
+    restart_policy = None if state.content.target is None else state.content.target.content.restart_policy
+    owing = {
+        change.application
+        for change in (restart_policy and restart_policy.pending) or ()
+        if change.conditions.rotates or restarts.overrides_halt(change.conditions)
+    }
+    listed = tracks.application_names(state)
+    if owing and not listed:
+        yield ctx, state
+    for name in (one for one in listed if owing & {one, ""}):
+        view = tracks.context_for_track(ctx, name)
+        is_committed = state is ctx.state
+        yield view, view.state if is_committed else tracks.project_state(state, name, frozenset((name,)))
+
+
+def _for_fixes(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
+    """Yield the postponed fixes. A server that waited for its fix during a freeze could not follow a later rotation."""
+    rotations = [one for one in pending.changes_of(ctx, state) if one.change.conditions.rotates]
+    for server, fix in urgent_fixes.postponed_servers(ctx, state).items():
+        entry = ctx.convergence.targets[server]
+        owes_rotation = any(entry.name in one.servers and one.change.revision > fix for one in rotations)
+        if not (owes_rotation and restart_status.frozen_until(ctx, objects.RestartConditions(), entry.site)):
+            yield fix, entry.site
+
+
+def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
+    """Among the servers of a site that owe a rotation, one may have missed an earlier rotation too. Yield the newest
+    revision that they run, if they do not all run it.
+    """
+    owed = [one for one in pending.changes_of(ctx, state) if one.change.conditions.rotates]
+    running: dict[names.SiteName, set[int]] = {}
+    for server, entry in ctx.convergence.targets.items() if owed else ():
+        revisions = [one.change.revision for one in owed if entry.name in one.servers]
+        if revisions and (runs := pending.running_revision(ctx, server)) < max(revisions):
+            running.setdefault(entry.site, set()).add(runs)
+    for site, numbers in running.items():
+        newest = max(numbers)
+        if (
+            len(numbers) > 1
+            and newest <= state.version.revision
+            and not history.was_never_active(ctx, newest)
+        ):
+            yield newest, site
+
+
+def _for_returns(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
+    returns = pending.returns_of(state)
+    sites: Mapping[names.ServerName, names.SiteName] = (
+        {entry.name: entry.site for entry in ctx.convergence.targets.values()} if returns else {}
+    )
+    for _, owed in returns:
+        yield from ((owed.change.revision, sites[server]) for server in owed.servers & sites.keys())

@@ -1,0 +1,65 @@
+"""Chooses among the earlier revisions that the target names for this server's site. The module is pure.
+
+While the newest revision waits for its window, a server runs an earlier one in three cases, in this order:
+
+- It leaves an unconfirmed revision, and returns to the revision on which it was waiting for a release.
+- It owes an urgent fix.
+- It has missed the rotation of a secret that its site already uses.
+
+The choice needs neither the coordinator nor a connection.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+
+from coordinator import names
+from coordinator.config import expansion, secret_references
+from coordinator.propagation.protocol import objects
+from nodeagent.servershell.restarts import owed_changes, rotation
+
+Excerpts = Callable[[names.Digest], expansion.Expanded | None]
+
+
+class EarlierRevisionChoice:
+    """Chooses an earlier revision for one application."""
+
+    def __init__(self) -> None:
+        self.has_older_workers = False
+        """Whether a worker process is too old to find an earlier revision in the target, so that none may be chosen."""
+        self._reports: Mapping[names.ServerName, rotation.Progress] = {}
+        self._depends_on_partners = False
+
+    def record_partner_reports(self, reports: Mapping[names.ServerName, rotation.Progress]) -> bool:
+        """Record the progress of the servers that share a secret. Return whether the choice may have changed."""
+        before, self._reports = self._reports, reports
+        return self._depends_on_partners and reports != before
+
+    def forget_partners(self) -> None:
+        """Drop the reports, because the wait for which they were collected has ended."""
+        self._reports, self._depends_on_partners = {}, False
+
+    def choose(
+        self,
+        own: objects.Admission,
+        switch: owed_changes.RevisionSwitch,
+        stored: Sequence[objects.RevisionPointer],
+        digests: tuple[names.Digest, names.Digest],
+        excerpt: Excerpts,
+    ) -> objects.RevisionPointer | None:
+        """Return the one of the `stored` revisions that the server starts before it makes `switch`, or None. `digests` are
+        the documents on either side of the switch.
+        """
+        by_number = {pointer.revision: pointer for pointer in stored}
+        if pointer := by_number.get(switch.revision_to_return_to(own.name) or switch.postponed_fix(own)):
+            return pointer
+        between = [one for one in stored if switch.runs.revision < one.revision < switch.desired.revision]
+        self._depends_on_partners = bool(between)
+        current, newest = map(excerpt, digests)
+        if not (between and self._reports and current and newest):
+            return None
+        later_pins = {one.pin for one in secret_references.of_server(newest, own.name)}
+        for pointer in sorted(between, key=lambda one: one.revision, reverse=True):
+            document = excerpt(pointer.digest)
+            missed = None if document is None else rotation.for_switch(current, document, own.name)
+            if missed is not None and rotation.is_version_in_use(missed, self._reports, later_pins):
+                return pointer
+        return None
