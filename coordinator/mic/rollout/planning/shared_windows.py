@@ -158,7 +158,10 @@ def _changes_by_server(
         target = msgspec.structs.replace(target, window=restart_policy)
     elif proposal is not None and proposal.policy.forced:
         return {}
-    return pending.by_server(target, document)
+    hurried = () if proposal is None or not proposal.is_unchanged else proposal.hurried
+    return {
+        server: owed for server, owed in pending.by_server(target, document).items() if server not in hurried
+    }
 
 
 def _window_after(

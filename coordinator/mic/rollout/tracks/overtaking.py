@@ -167,6 +167,8 @@ async def separate_from_rollout(
         later = await _validate_and_attach_source(
             ctx, _with_uniform_tiercast_release(staged, result.goal), requested, later
         )
+        if active.texts == requested.texts != ():  # a rotation leaves both sources as they are
+            later = msgspec.structs.replace(later, texts=staged.texts)
         if is_compiled and not now.texts and now.document.applications != active.document.applications:
             # `--app` replaces a section of the active source, so that source must not be lost.
             raise merging.OverlapError(

@@ -3,13 +3,15 @@
 import anyio.to_thread
 
 from coordinator import errors
+from coordinator.config.changes import diff
 from coordinator.config.reading import section_index, site_variables
-from coordinator.mic.config import document_source, kept_source
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state import records
+from coordinator.mic.state.rollout_record import Record
 
 _Prepared = document_source.Prepared
 _Texts = kept_source.Texts
@@ -54,3 +56,19 @@ async def add_to_both(
         return await composition.compile_source(ctx, now), await composition.compile_source(ctx, later)
     except (document_source.InvalidError, errors.UsageError):
         raise merging.OverlapError("this change is not valid both with and without the rollout") from None
+
+
+async def alters_release(
+    ctx: context.RequestContext, record: Record, active: _Prepared, pin: _Prepared
+) -> bool:
+    """Return whether a pin alters a role in the document of a staged release. Raises what `add_to_both` raises."""
+    staged = await composition.staged_document(ctx, record)
+    if (pinned := await add_to_both(ctx, active, staged, pin)) is None:
+        return False
+    later = await plan.run_in_thread_if_large(
+        staged, secret_pins.repeat_rotations, ctx, pinned[1], active.document, staged.document
+    )
+    difference = await plan.run_in_thread_if_large(
+        staged, diff.difference, staged.document, later.document, ctx.catalogue
+    )
+    return bool(difference.roles)

@@ -251,7 +251,7 @@ async def _part_for_pin(
     ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
 ) -> ReleasePart | None:
     """Return the part for a pin that alters no active role, on the track of the staged release that it may alter. Raises
-    `ConflictError` if it may alter several.
+    `ConflictError` if it alters several.
     """
     staged = {name: one.staged for name, one in ctx.state.tracks.items() if one.staged is not None}
     is_overridden = change.options.replace or change.options.at_once or change.options.is_given
@@ -265,8 +265,11 @@ async def _part_for_pin(
         if _SHARED in sections or not sections.isdisjoint(composition.release_applications(ctx, record))
     ]
     if len(concerned) > 1:
+        altered = [one for one in concerned if await pins.alters_release(ctx, one[1], active, document)]
+        concerned = altered or concerned[:1]
+    if len(concerned) > 1:
         raise errors.ConflictError(
-            "the variables that the change sets for single sites can alter the staged releases of several applications",
+            "the variables that the change sets for single sites alter the staged releases of several applications",
             hint="set each variable under the `sites` of its application, and apply that section with --app",
         )
     if not concerned:

@@ -93,6 +93,19 @@ async def test_a_role_of_a_flat_document_can_be_kept_out_of_the_staged_release(u
     assert chain.versions() == "v2 v2 v1 v1 v2 v2"
 
 
+@pytest.mark.parametrize("program", ["shop", "signs"])
+async def test_a_variable_of_a_site_finds_the_one_staged_release_that_it_alters(program):
+    teams = await two_teams.Teams().open(source("1", "1", NIGHTLY))
+    await teams.change(source("2", "2", NIGHTLY))
+    assert (await teams.apply(source("2", "2", NIGHTLY, site_pin(shop="1", signs="1"))))[0] == "conflict"
+    response = await teams.change(source("2", "2", NIGHTLY, site_pin(**{program: "1"})))
+    await finish(teams)
+    assert response["applications"] == [program]
+    assert [teams.versions(one) for one in two_teams.PROGRAMS] == [
+        "2 1" if one == program else "2 2" for one in two_teams.PROGRAMS
+    ]
+
+
 async def test_a_pin_to_another_version_waits_for_its_window_and_survives_an_abort():
     teams = await staged_release(NIGHTLY)
     await teams.change(source("2", "1", NIGHTLY, pin(south="0")), **SHOP)
@@ -206,6 +219,7 @@ async def test_a_rotation_passes_a_staged_release_in_its_window(patterns):
     await finish(teams)
     assert (teams.versions("shop"), secret_versions(teams), await teams.releases()) == ("2 2", [2, 2], [])
     assert secret_versions(teams, "signs") == [len(patterns)] * 2
+    assert await teams.text() == source("2", "1", NIGHTLY, with_secret("shop"), with_secret("signs"))
 
 
 @pytest.mark.parametrize("patterns", [("shop",), ("shop", "signs")], ids=["own secret", "two applications"])
