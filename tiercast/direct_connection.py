@@ -63,6 +63,9 @@ class Connection:
         self._socket = connected
         self._process = ownership.current_process()
         self._lock = threading.Lock()
+        poller = select.poll()
+        poller.register(connected, select.POLLIN)
+        self._has_input = poller.poll
         self._parser = frames.Parser(frames.SERVER_FRAMES, frames.RESPONSE_BYTES)
         self._unsent = bytearray()
         self._exchanges: dict[int, Exchange] = {}
@@ -189,7 +192,7 @@ class Connection:
         self._send(request)
 
     def _transfer_if_idle(self) -> None:
-        if not self._exchanges:
+        if not self._exchanges and not self.failure and self._has_input(0):
             self._transfer()
 
     def _send(self, frame: frames.FromClient) -> None:

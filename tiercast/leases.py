@@ -63,6 +63,8 @@ class Lease:
         self._until = _now() + ttl_s
         self.id = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl_s})).as_(kv.Lease).lease
         self._ended = threading.Event()
+        self._stops_renewing = threading.Event()
+        """Ends the thread of the renewals. That thread would delay the revocation if it were woken before."""
         self._guarded: tuple[str, int] | None = None
         self._check_due = self._took_s = 0.0
         self._updating = threading.Lock()
@@ -118,6 +120,8 @@ class Lease:
                 daemon=True,
             ).start()
             raise
+        finally:
+            self._stops_renewing.set()
 
     async def _request_revocation(self, runtime: runtimes.Runtime) -> None:
         api = self._api.on(runtime).once(self.ttl_s / RENEWALS / 2)
@@ -126,7 +130,7 @@ class Lease:
 
     def _keep_alive(self) -> None:
         attempts, next_attempt, until = 0, 0.0, self._until
-        while not self.wait_lost(max(self._next_renewal_at, next_attempt) - _now()):
+        while self._sleep_until(max(self._next_renewal_at, next_attempt)):
             if self._until != until:  # an attempt has succeeded in the meantime
                 attempts, until = 0, self._until
                 continue
@@ -138,6 +142,12 @@ class Lease:
                 attempts + 1,
                 _now() + min(pause_s, self.ttl_s / RENEWALS / 2, FAILOVER_S),
             )
+
+    def _sleep_until(self, deadline: float) -> bool:
+        """Wait until a time, and return whether the lease is still alive."""
+        while self.alive and _now() < deadline:
+            self._stops_renewing.wait(min(deadline, self._until) - _now())
+        return self.alive
 
     @property
     def _next_renewal_at(self) -> float:
@@ -155,9 +165,11 @@ class Lease:
             if self._guarded is not None and _now() >= self._check_due:
                 if not exists(api, *self._guarded):
                     self._ended.set()
+                    self._stops_renewing.set()
                 self._check_due = sent + self.ttl_s / RENEWALS
         except _FINAL:
             self._ended.set()
+            self._stops_renewing.set()
         except errors.TiercastError:
             pass  # the next attempt is already planned
 

@@ -236,12 +236,18 @@ class Session(asyncio.Protocol):
         del self.calls[request.number]
         try:
             if revision:
+                self._let_watchers_go_first()
                 self._send_result(request, _encode_json(kv.Done(revision=revision, responses=_PUT_RESPONSES)))
             else:
                 self._start_call(request)
         except Exception:  # noqa: BLE001 as above
             _LOG.crashed("request failed", verb=request.verb)
             self._loop.call_soon(self._transport.abort)
+
+    def _let_watchers_go_first(self) -> None:
+        """Hold the next response until the end of this iteration, in which its change reaches the watchers."""
+        if self._shortcut is not None and self._shortcut.watches:
+            self._outgoing.schedule()
 
     def _send_result(self, request: frames.Request, body: bytes) -> None:
         self._outgoing.send(frames.Response(request.number, "", body))
@@ -291,6 +297,8 @@ class Session(asyncio.Protocol):
         ):  # a revoked token cannot keep its connection open
             self._active_at = self._loop.time()
         self._backend.count(request.verb, response.code)
+        if request.verb not in _WAITING and request.verb not in _READS:
+            self._let_watchers_go_first()
         self._outgoing.send(response)
 
     async def _read_again(self, verb: str, call: base.Call, size_bytes: int) -> bytes:

@@ -7,7 +7,7 @@ after it has been submitted to the store, because its idempotency record keeps t
 Invariant: every request is checked against the token's current record, the active document and the token's rate limit.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from typing import Final
 
 import msgspec
@@ -47,6 +47,7 @@ class Shortcut:
         self._ctx, self._space, self._leadership, self._replica = ctx, ctx.kv, ctx.leadership, replica
         self._token, self._token_key = token, accounts.token_key(tokens.public_id(token) or "")
         self._clock = ctx.clock
+        self.watches: Sized = ctx.kv.ceilings.watches.by_account
         self._record: port.KeyValue | None = None
         self._master = ""
         self._account: _Account | None = None

@@ -44,11 +44,16 @@ class Replica:
 
     def apply(self, command: commands.Command | None, now: float = 0.0) -> mvcc.Result:
         """Apply the next committed command. `now` is the monotonic time."""
-        self.state, result = mvcc.apply(self.state, command)
-        if isinstance(result, mvcc.Applied):
-            for watcher in self.hub.publish(self.state, result.events, now):
-                self._watches[watcher].wake()
+        state, result = mvcc.apply(self.state, command)
+        self.advance(state, result, now)
         return result
+
+    def advance(self, state: mvcc.State, result: mvcc.Result, now: float) -> None:
+        """Take over what `mvcc.apply` has returned for the current state and the next committed command."""
+        self.state = state
+        if isinstance(result, mvcc.Applied):
+            for watcher in self.hub.publish(state, result.events, now):
+                self._watches[watcher].wake()
 
     def replace(self, state: mvcc.State) -> None:
         """Replace the whole state with a snapshot's state."""

@@ -8,14 +8,27 @@ Invariants:
 """
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Iterable
+
+import msgspec
 
 from coordinator import effects
 from coordinator.store import commands, leases, mvcc
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import feature_levels, log, messages, pending
 from coordinator.store.backends.raft.disk import recovery
+
+
+class _Prepared(msgspec.Struct, frozen=True):
+    """The effect that an entry will have if it is applied to the state `before`."""
+
+    entry: log.Entry
+    before: mvcc.State
+    command: commands.Command
+    after: mvcc.State
+    result: mvcc.Result
 
 
 class StateMachine:
@@ -34,8 +47,16 @@ class StateMachine:
         saving starts.
         """
         self._clock = clock
+        self._prepared: _Prepared | None = None
         self._leases: leases.LeaseClock | None = None
         self._moved: asyncio.Event | None = None
+
+    def prepare(self, entry: log.Entry) -> None:
+        """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before `commit`."""
+        if entry.index == self.applied + 1 and entry.kind == log.COMMAND:
+            with contextlib.suppress(commands.AboveLevelError):  # `commit` reports it
+                command, state = commands.decode_committed(entry.index, entry.data), self.replica.state
+                self._prepared = _Prepared(entry, state, command, *mvcc.apply(state, command))
 
     def commit(self, entries: Iterable[log.Entry]) -> None:
         """Apply committed entries. Raises `AboveLevelError` if an entry needs a newer version of Tiercast."""
@@ -43,11 +64,7 @@ class StateMachine:
         for entry in entries:
             assert entry.index == self.applied + 1, "log entries must be applied in order"
             if entry.kind == log.COMMAND:
-                command = commands.decode_committed(entry.index, entry.data)
-                if isinstance(command, commands.Txn):
-                    result = self.replica.apply(command, now)
-                else:
-                    result = self._apply_other(command, now)
+                result = self._apply(entry, now)
             else:
                 if entry.kind not in log.KINDS:
                     commands.decode_committed(entry.index, b"")
@@ -55,12 +72,20 @@ class StateMachine:
             self.applied = entry.index
             self.pending.on_applied(entry, result)
 
-    def _apply_other(self, command: commands.Command, now: float) -> mvcc.Result:
-        if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
-            self.before_rise = (command.level, self.applied, self.replica.state)
-        result = self.replica.apply(command, now)
-        if self._leases is not None:
-            self._leases.on_applied(command, result, self.replica.state, now)
+    def _apply(self, entry: log.Entry, now: float) -> mvcc.Result:
+        prepared, before = self._prepared, self.replica.state
+        if prepared is not None and prepared.entry is entry and prepared.before is before:
+            command, after, result = prepared.command, prepared.after, prepared.result
+        else:
+            command = commands.decode_committed(entry.index, entry.data)
+            after, result = mvcc.apply(before, command)
+        self._prepared = None
+        self.replica.advance(after, result, now)
+        if not isinstance(command, commands.Txn):
+            if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
+                self.before_rise = (command.level, self.applied, before)
+            if self._leases is not None:
+                self._leases.on_applied(command, result, after, now)
         return result
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:

@@ -116,7 +116,8 @@ class Member:
         self._catch_up: Callable[[], None] = _noop
         self._writing = False
         self._closing = False
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._loop = asyncio.get_running_loop()
+        self._task = self._loop.create_task(self._run())
 
     @property
     def applied_index(self) -> int:
@@ -293,7 +294,7 @@ class Member:
             self._notes.schedule(self.core.commit, self.state.revision, self._clock.monotonic())
             self._set_timer()
             if not (self._inputs or self._proposals or self._closing):
-                self._sleep = asyncio.Future()
+                self._sleep = self._loop.create_future()
                 await self._sleep
             return None
         next_batch = None
@@ -422,6 +423,7 @@ class Member:
         when the data is durable.
         """
         committed = self._notes.take_index(self.core.commit, self.state.revision)
+        entries = persists[0].entries if persists and self.core.lead is not None else ()
 
         def act() -> None:
             writer = self.opened.writer
@@ -429,6 +431,8 @@ class Member:
                 writer.append(persist.term, persist.vote, persist.cut, persist.entries)
             if committed:
                 writer.write_commit_index(committed)
+            if len(entries) == 1:  # the event loop has nothing else to do during the sync
+                self._loop.call_soon_threadsafe(self.machine.prepare, entries[0])
             writer.sync()
 
         return self._disk.submit(act)
@@ -442,7 +446,7 @@ class Member:
             self._timer = None
         self._timer_due, delay = due, due - self._clock.monotonic()
         if delay < float("inf"):
-            self._timer = asyncio.get_running_loop().call_later(max(delay, 0.0), self._on_timer)
+            self._timer = self._loop.call_later(max(delay, 0.0), self._on_timer)
 
     # Outputs.
 
@@ -482,7 +486,7 @@ class Member:
         if self._logged_bytes < threshold_bytes and self.applied_index - self._snapshot_at < SNAPSHOT_ENTRIES:
             return
         if not self.compactor.is_busy:
-            self._snapshot = asyncio.get_running_loop().create_task(self._snapshot_quietly())
+            self._snapshot = self._loop.create_task(self._snapshot_quietly())
 
     async def _snapshot_quietly(self) -> None:
         try:
