@@ -80,3 +80,5 @@ class ApplicationsView(msgspec.Struct, frozen=True):
     """The applications, sorted by name. The list is empty if the document declares none."""
 
     applications: tuple[Application, ...]
+    own_releases: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The IDs of the unfinished releases that the caller's scopes `deploy:NAME` let it control, if there are any."""

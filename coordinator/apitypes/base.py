@@ -696,3 +696,5 @@ class Who(msgspec.Struct, frozen=True):
     """Whether the caller used the one-time secret from `server init`, which belongs to no account."""
     site_limit: str = ""
     """A description of the sites to which the account is limited, or empty if it has no limit."""
+    deploys: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The applications that the token's scopes `deploy:NAME` name, and that have a grant, if there are any."""

@@ -47,6 +47,8 @@ class Issued(msgspec.Struct, frozen=True, kw_only=True):
     certificate_pem: str | msgspec.UnsetType = msgspec.UNSET
     """The certificate, if one was requested. It expires together with the token."""
     ca_pem: str | msgspec.UnsetType = msgspec.UNSET
+    account_added: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present if the request has also added the token's account, as it does for the scope `deploy:NAME`."""
 
     def __repr__(self) -> str:
         return f"Issued({self.id!r})"

@@ -49,7 +49,7 @@ async def current_rights(store: port.Store, requester: Requester, wall: float) -
         return accounts.Person(name, accounts.Rank.ADMINISTRATOR, "", domain)
     token = await accounts.find_token(store, requester.token) if requester.token else None
     if token is not None and not token.is_expired(wall):
-        return accounts.Person(name, token.rank, token.id, domain, token.scopes, sites=token.sites)
+        return token.person
     if token is None and requester.kind is not accounts.Kind.LOGIN and wall < (requester.expires or math.inf):
         return None
     if requester.kind is accounts.Kind.SSO:

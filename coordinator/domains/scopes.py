@@ -2,7 +2,7 @@
 
 A scope names an area of the API, and says whether the token may write (`rw`) or only read (`r`). An area is the
 part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
-the highest access role (rank) that the token may manage.
+the highest access role (rank) that the token may manage. The scope `deploy:NAME` names an application instead of an area.
 
 A token without scopes has all rights of its access role; a token with scopes has only the rights that they list. The
 same restrictions apply to every token and account that the token creates, and to every password that it sets.
@@ -25,11 +25,14 @@ RANKED = {"people": ("viewer", "operator", "administrator")}
 """The API areas whose scopes name the highest access role that the token may manage, each with its access roles in
 ascending order. A scope that names no access role is read-only.
 """
-ADDING = frozenset({"exec", "backup", "secrets"})
+DEPLOY = "deploy"
+"""The scope that lets a team deploy one application; see `mic.request.deploy_rules`."""
+ADDING = frozenset({"exec", "backup", "secrets", DEPLOY})
 """The API areas whose scopes add rights. A scope for secrets does so only if it allows writing."""
 READ, WRITE = "r", "rw"
 
 _AREA = re.compile(r"[a-z]{1,32}", re.ASCII)
+_APPLICATION = re.compile(rf"(?!default\Z)[A-Za-z][A-Za-z0-9_-]{{0,{limits.NAME_CHARACTERS - 1}}}", re.ASCII)
 
 
 class Scope(msgspec.Struct, frozen=True, array_like=True):
@@ -39,7 +42,7 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
     prefix: str = ""
     """The key prefix to which the scope is limited; an empty prefix allows all keys. In a scope for accounts, the
     field instead holds the highest access role that the token may manage, or is empty if the token may manage no
-    account.
+    account. In the scope `deploy`, the field holds the name of the application.
     """
     writes: bool = True
 
@@ -66,6 +69,11 @@ def additive_scopes(scopes: tuple[Scope, ...]) -> tuple[Scope, ...]:
     return tuple(scope for scope in scopes if scope.adds_rights)
 
 
+def deployed_applications(scopes: tuple[Scope, ...]) -> frozenset[str]:
+    """Return the applications that the scopes `deploy:NAME` name."""
+    return frozenset(scope.prefix for scope in scopes if scope.area == DEPLOY)
+
+
 def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, ...]:
     """Return scopes that grant the rights of both lists, for one access role."""
     both = tuple(dict.fromkeys((*first, *second)))
@@ -77,6 +85,13 @@ def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, .
 def parse(text: str) -> Scope:
     """Parse a scope. Raises `UsageError` if the text is not a valid scope."""
     area, _, rest = text.partition(":")
+    if area == DEPLOY:
+        if _APPLICATION.fullmatch(rest) is None:
+            raise errors.UsageError(
+                f"invalid scope {text[:80]!r}",
+                hint="name one application other than `default`, as in deploy:shop, and repeat the scope for each further one",
+            )
+        return Scope(area, rest)
     prefix, _, access = rest.rpartition(":")
     if access not in {READ, WRITE, ""}:
         prefix, access = rest, ""
@@ -92,7 +107,7 @@ def parse(text: str) -> Scope:
     ):
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
-            hint="write a scope such as cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, people:operator, people:r or audit:r",
+            hint="write a scope such as cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, deploy:shop, people:operator, people:r or audit:r",
         )
     return Scope(area, prefix, access != READ)
 
@@ -130,6 +145,8 @@ def _includes(own_scope: Scope, scope: Scope) -> bool:
         return False
     if scope.area in RANKED:
         return _rank(scope) <= _rank(own_scope)
+    if scope.area == DEPLOY:
+        return scope.prefix == own_scope.prefix
     return scope.prefix.startswith(own_scope.prefix)
 
 

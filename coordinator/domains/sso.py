@@ -53,13 +53,23 @@ class Settings(msgspec.Struct, frozen=True):
         an access role.
 
         The user gets the highest access role among the groups. If several groups have that access role, their site
-        limits and scopes are combined in the order of the groups' names.
+        limits and scopes are combined in the order of the groups' names. A group with a lower access role still adds
+        its `deploy` scopes, unless a site limit is involved.
         """
         grants = [self.groups[group] for group in sorted(groups) if group in self.groups]
         if not grants:
             return None
         highest = max(grant.rank for grant in grants)
-        return functools.reduce(_combine, (grant for grant in grants if grant.rank is highest))
+        result = functools.reduce(_combine, (grant for grant in grants if grant.rank is highest))
+        lower = (
+            one for grant in grants if grant.rank < highest and grant.sites is None for one in grant.scopes
+        )
+        deploying = tuple(scope for scope in lower if scope.area == scopes.DEPLOY)
+        return (
+            _combine(result, Grant(highest, None, deploying))
+            if deploying and result.sites is None
+            else result
+        )
 
 
 def _combine(first: Grant, second: Grant) -> Grant:

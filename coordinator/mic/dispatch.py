@@ -8,6 +8,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, routes
+from coordinator.mic import deploy_scope
 from coordinator.mic.recovery import last_revision
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
@@ -41,6 +42,7 @@ def _verb(route: routes.Route) -> Verb:
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         request = decode(body, route.request)
+        caller = await deploy_scope.authorize(ctx, caller, route, request)
         if may_wait and ctx.kv is not None and request.wait_s > 0:  # type: ignore[attr-defined]  # checked above
             with ctx.kv.ceilings.waits.hold(caller.name):
                 response = await act(ctx, caller, request)

@@ -419,7 +419,7 @@ class Mic:
                 )
             if mutates and not route.secret:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
-            permissions.check(caller.person, route, self.ctx.master_domain)
+            permissions.check(caller.person, route, self.ctx.master_domain, admits_teams=True)
             answer = await act(self.ctx, caller)
             if isinstance(answer, _AFTER_WAIT):  # the token may have ended in the meantime
                 current = await self._reception.authenticate(caller, call.token, certified, is_ordered=True)

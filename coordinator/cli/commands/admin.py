@@ -271,7 +271,7 @@ def token() -> None:
 )
 @click.option(
     "--scope", "scopes", multiple=True, metavar="SCOPE",
-    help="Limit the token to a scope such as cfg, cfg:r, kv:/app/:rw, people:operator or audit. Can be repeated.",
+    help="Limit the token to a scope such as cfg, cfg:r, kv:/app/:rw, deploy:shop, people:operator or audit. Can be repeated.",
 )  # fmt: skip
 @click.option("--note", default="", help="Store a note, which the `list` command shows.")
 @click.option(
@@ -294,7 +294,8 @@ def create(  # noqa: PLR0913 one parameter per option
 ) -> int:
     """Create an API token for the account NAME or for your own account.
 
-    The token is printed only once.
+    The token is printed only once. With the scope deploy:APPLICATION, a missing account NAME is added as a service
+    account with the role viewer.
     """
     console = session.current()
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
@@ -307,6 +308,8 @@ def create(  # noqa: PLR0913 one parameter per option
         program_files.write(folder, issued, console.system())
     structured = printing.format_structured(form, answer.body)
     console.say(issued.token if structured is None else structured)
+    if issued.account_added:
+        console.message(f"added the service account {issued.name} with the role {issued.role}")
     scope_text = ", ".join(issued.scopes) or "all operations of that role"
     console.message(
         f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {scope_text}). "

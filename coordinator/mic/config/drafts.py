@@ -8,7 +8,13 @@ from coordinator import errors, names
 from coordinator.apitypes import base, kv, views
 from coordinator.config import model
 from coordinator.config import schema as document_schema
-from coordinator.mic.config import document_source, kept_source, revision_changes, section_history
+from coordinator.mic.config import (
+    active_grants,
+    document_source,
+    kept_source,
+    revision_changes,
+    section_history,
+)
 from coordinator.mic.request import context, idempotency, long_poll, release_names, rollout, tracks
 from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.propagation.protocol import objects
@@ -296,10 +302,11 @@ async def schema(
 
 async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: kv.Nothing) -> base.Who:
     person = caller.person
+    deployed = tuple(sorted(await active_grants.deployable_by(ctx, person)))
     return base.Who(
         person.name, person.rank.label, ctx.deps.cluster, person.domain, ctx.master_domain,
         tuple(map(str, person.scopes)), person.expires, person.first,
-        "" if person.sites is None else str(person.sites),
+        "" if person.sites is None else str(person.sites), deployed or msgspec.UNSET,
     )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base, jobs, routes
 from coordinator.config import applications
 from coordinator.domains import requesters
+from coordinator.mic.config import active_grants
 from coordinator.mic.jobs import job_events, servers
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, permissions, visibility
@@ -85,12 +86,12 @@ def _deliver_run(
     ]
 
     async def send() -> None:
-        sites = await _allowed_sites(ctx, queued)
+        startable = await _startable_jobs(ctx, queued, due)
         keys = {job: (queued.run, job.role) for job in due}
         waiting = [
             job for job in due if keys[job] in deliveries.next_attempt
         ]  # not cancelled in the meantime
-        allowed = [job for job in waiting if sites is None or job.site in sites]
+        allowed = [job for job in waiting if job in startable]
         reason = f"{queued.author} may no longer start it"
         deliveries.denied |= {keys[job]: reason for job in waiting if job not in allowed}
         deliveries.sent.update(keys[job] for job in allowed)
@@ -120,19 +121,24 @@ def _has_active_revision(ctx: context.RequestContext, job: servers.Job) -> bool:
     return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK
 
 
-async def _allowed_sites(
-    ctx: context.RequestContext, queued: job_table.QueuedRequest
-) -> frozenset[names.SiteName] | None:
-    """Return the sites at which the requester of a queued run could start a job now, or None for all sites."""
+async def _startable_jobs(
+    ctx: context.RequestContext, queued: job_table.QueuedRequest, due: Sequence[servers.Job]
+) -> set[servers.Job]:
+    """Return those of the `due` jobs that the requester of a queued run could start now."""
     requester = queued.requester or requesters.from_name(queued.author, ctx.master_domain)
     person = await requesters.current_rights(ctx.store, requester, ctx.clock.wall())
     if person is None:
-        return frozenset()
+        return set()
+    route = routes.BY_VERB[base.Verb.JOB_START]
     try:
-        permissions.check(person, routes.BY_VERB[base.Verb.JOB_START], ctx.master_domain)
+        permissions.check(person, route, ctx.master_domain, admits_teams=True)
     except errors.NotAllowedError:
-        return frozenset()
-    return visibility.sites(ctx, person)
+        return set()
+    if not permissions.allows(person, route, ctx.master_domain):
+        deployed = await active_grants.deployable_by(ctx, person)
+        due = [job for job in due if applications.of_role(ctx.state.document, job.role) in deployed]
+    sites = visibility.sites(ctx, person)
+    return {job for job in due if sites is None or job.site in sites}
 
 
 async def remove_finished(ctx: context.RequestContext) -> None:

@@ -122,6 +122,14 @@ async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.
     return person
 
 
+async def check_account_limit(ctx: context.RequestContext, domain: str) -> None:
+    """Raise `NoSpaceError` if a domain has no room for another account."""
+    if len(await accounts.list_accounts(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
+        raise errors.NoSpaceError(
+            f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
+        )
+
+
 async def commit(
     ctx: context.RequestContext, caller: context.Caller, operations: Iterable[commands.Operation], detail: str
 ) -> None:
@@ -225,10 +233,7 @@ async def add(
                 f"account {name} already exists in domain {domain}",
                 hint="run `tiercast admin list` to see the existing accounts",
             )
-        if len(await accounts.list_accounts(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
-            raise errors.NoSpaceError(
-                f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
-            )
+        await check_account_limit(ctx, domain)
         record = accounts.PersonRecord(
             domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request, sites
         )

@@ -10,7 +10,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import people as apitypes_people
 from coordinator.config import findings
-from coordinator.domains import accounts, scopes
+from coordinator.domains import accounts, scopes, sso
 from coordinator.host import durations
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.people import last_administrator, program_certificates
@@ -150,7 +150,8 @@ async def create(
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
         ctx.require_writable()
-        person = await keeping.find(ctx, domain, request.name or caller.person.name)
+        added = await _missing_team_account(ctx, caller, domain, request)
+        person = added or await keeping.find(ctx, domain, request.name or caller.person.name)
         if (domain, person.name) != (caller.person.domain, caller.person.name):
             keeping.check_token_scopes(caller, person.rank)
         rank = accounts.rank(request.role) if request.role else person.rank
@@ -163,20 +164,47 @@ async def create(
         wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
         record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
+        if added is not None:
+            operations, text = (
+                [*keeping.put_operations(added), *operations],
+                f"added {added.name}, and {text}",
+            )
         scope_list = ", ".join(map(str, token_scopes))
         await keeping.commit(
             ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text
         )
     answer = issued_response(record, token)
+    answer = answer if added is None else msgspec.structs.replace(answer, account_added=True)
     if not public:
         return answer
     pem, ca_pem = program_certificates.issue(ctx, caller, record, public), ctx.deps.authority.ca_pem.decode()
     return msgspec.structs.replace(answer, certificate_pem=pem, ca_pem=ca_pem)
 
 
+async def _missing_team_account(
+    ctx: context.RequestContext, caller: context.Caller, domain: str, request: apitypes_people.CreateToken
+) -> accounts.PersonRecord | None:
+    """Return a new service account with the role viewer, if a token with the scope `deploy:NAME` names an account that
+    does not exist. Raises `UsageError` outside the master domain, whose accounts could not use the scope.
+    """
+    if not scopes.deployed_applications(parse_scopes(request.scopes)):
+        return None
+    if domain != ctx.master_domain:
+        raise errors.UsageError(
+            f"only accounts of the master domain {ctx.master_domain} can deploy applications"
+        )
+    name = request.name
+    if not name or name.startswith(sso.NAME_PREFIX) or await accounts.find(ctx.store, domain, name):
+        return None
+    await keeping.check_account_limit(ctx, domain)
+    return accounts.PersonRecord(
+        domain, keeping.validate_name(name), accounts.Rank.VIEWER, made=ctx.clock.wall(), by=caller.name
+    )
+
+
 def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> accounts.Scopes:
     """Parse and validate a list of scopes. `inherited` applies if the list is empty. Raises `UsageError` if the
-    list is invalid.
+    list is invalid. The scope `deploy:NAME` brings `cfg:r` along, without which no command can follow a rollout.
     """
     if len(texts) > limits.SCOPES_PER_TOKEN:
         raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
@@ -192,6 +220,12 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
                 f"the scope {str(scope)!r} must specify the highest role that the token may grant",
                 hint=f"use {examples}; or use {scope.area}:r for read-only access",
             )
+    if (
+        texts
+        and scopes.deployed_applications(token_scopes)
+        and not scopes.can_access(token_scopes, "cfg", writes=False)
+    ):
+        return (scopes.Scope("cfg", writes=False), *token_scopes)
     return token_scopes
 
 

@@ -9,7 +9,7 @@ state in memory and the connections to the servers, and commits changes.
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 import anyio
@@ -83,6 +83,15 @@ COORDINATOR = "MIC"
 """The name under which the coordinator reverts changes and continues rollouts on its own."""
 
 
+class Team(msgspec.Struct, frozen=True):
+    """The limits of a request that only the scope `deploy:NAME` allows."""
+
+    applications: frozenset[str]
+    """The applications that the request may change."""
+    check: Callable[[], Awaitable[object]]
+    """Raises `NotAllowedError` unless the current state still allows the request."""
+
+
 class Caller(msgspec.Struct, frozen=True):
     """The caller of a request."""
 
@@ -104,6 +113,8 @@ class Caller(msgspec.Struct, frozen=True):
     """The compatibility mode that the caller asks for."""
     claim: messages.Claim | None = None
     """If the caller is a server, the machine on which it runs."""
+    team: Team | None = None
+    """The limits of the request, if only the scope `deploy:NAME` allows it."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -358,6 +369,8 @@ class RequestContext:
         Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
         steps down.
         """
+        if change.caller is not None and change.caller.team is not None:
+            await change.caller.team.check()
         leader = self.require_writable()
         assert change.after.content.target is None or change.after.content.target.raw, "an unsigned target"
         operations = change.operations

@@ -1,10 +1,11 @@
 """Checks permissions by API operation, account and kind of connection. The default is to deny.
 
 A request is allowed only if the account's role, the account's domain and the token's scopes all permit it.
-`apitypes.routes` lists the requirements of each operation. Two checks are left to the request handlers:
+`apitypes.routes` lists the requirements of each operation. Three checks are left to the request handlers:
 
 - If users of other domains may call an operation, its handler must limit the response to the caller's domain.
 - The handler of an operation on keys must check the key prefixes of the token's scopes.
+- `mic.deploy_scope` checks the content of a request that only the scope `deploy:NAME` allows.
 """
 
 import enum
@@ -14,6 +15,7 @@ from collections.abc import Mapping
 from coordinator import errors
 from coordinator.apitypes import base, routes
 from coordinator.domains import accounts, scopes
+from coordinator.mic.request import deploy_rules
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
@@ -106,7 +108,7 @@ def area(verb: str) -> str:
     return verb.partition(".")[0]
 
 
-AREAS = scopes.KEYED | {area(verb) for verb in base.Verb}
+AREAS = scopes.KEYED | {scopes.DEPLOY} | {area(verb) for verb in base.Verb}
 """All areas of the API that a token's scope may name. An area is the part of an operation's name before the dot."""
 
 
@@ -141,8 +143,20 @@ def allows(person: accounts.Person, request: routes.Route, master: str) -> bool:
     return True
 
 
-def check(person: accounts.Person, request: routes.Route, master: str) -> None:
-    """Raise `NotAllowedError` unless the account may make the request. `master` is the name of the master domain."""
+def may_try_as_team(person: accounts.Person, request: routes.Route) -> bool:
+    """Return whether a scope `deploy:NAME` of the account allows some requests of this operation."""
+    return (
+        request.verb in deploy_rules.OPERATIONS
+        and not person.is_demoted
+        and bool(scopes.deployed_applications(person.scopes))
+    )
+
+
+def check(person: accounts.Person, request: routes.Route, master: str, *, admits_teams: bool = False) -> None:
+    """Raise `NotAllowedError` unless the account may make the request. `master` is the name of the master domain.
+
+    With `admits_teams`, the scope `deploy:NAME` counts too, and the caller must check what the request acts on.
+    """
     verb, needed = request.verb, minimum_rank(request)
     if needed is None:
         return
@@ -157,6 +171,18 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
             "read logs, restart roles and run jobs",
             hint="use an account without a site limit, or ask an administrator",
         )
+    if admits_teams and may_try_as_team(person, request):
+        return
+    try:
+        _check_role_and_scopes(person, request, needed)
+    except errors.NotAllowedError as error:
+        if not person.is_demoted and (deployed := scopes.deployed_applications(person.scopes)):
+            raise deploy_rules.refusal(deployed, error.message) from None
+        raise
+
+
+def _check_role_and_scopes(person: accounts.Person, request: routes.Route, needed: accounts.Rank) -> None:
+    verb = request.verb
     is_named = any(
         scope.area == area(verb) and (scope.writes or not request.mutates) for scope in person.scopes
     )

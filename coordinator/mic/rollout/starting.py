@@ -143,6 +143,7 @@ async def forecast_of(
     ctx: context.RequestContext, txn: transaction.Transaction, proposal: request.Proposal
 ) -> forecast_types.Forecast:
     """Return the forecast of a change whose transaction has been built."""
+    await txn.check_team_limits()  # a plan and a dry run do not reach the check of the commit
     predicted = await forecast.predict_for_transaction(txn, proposal)
     if proposal.request.is_rollback and not proposal.is_unchanged:
         change = proposal.request

@@ -15,6 +15,7 @@ from coordinator.mic.rollout.planning import (
     owed_releases,
     selection,
     shared_windows,
+    team_limits,
     windows,
 )
 from coordinator.mic.rollout.reports import combined_responses, forecast, release_views, views
@@ -46,6 +47,7 @@ async def steer(
         raise errors.UsageError("only the action abort has a dry run")
     async with ctx.write_lock:
         ctx.require_writable()
+        await team_limits.check_steering(ctx, caller, request)
         chosen = await _tracks_to_steer(ctx, request)
         if request.now:
             await shared_windows.check_bypass(ctx, {name for own in chosen for name in own.applications})
@@ -96,7 +98,7 @@ async def _steer_track(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
 ) -> forecast_types.Forecast | None:
     record = views.select_rollout(ctx, any_kind=request.any_kind)
-    owed = await _owed_to_steer(ctx, record, request)
+    owed = await team_limits.own_releases(ctx, caller, await _owed_to_steer(ctx, record, request))
     is_current = (
         selection.matches_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
     )

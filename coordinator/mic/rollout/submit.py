@@ -27,7 +27,7 @@ from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
-from coordinator.mic.rollout.planning import conditions, guards, shared_windows
+from coordinator.mic.rollout.planning import conditions, guards, shared_windows, team_limits
 from coordinator.mic.rollout.reports import combined_responses, forecast
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
@@ -177,6 +177,7 @@ async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Appl
     ctx = part.ctx
     proposal = await proposing.propose(ctx, caller, part.change, part.document)
     await planning.yield_if_large(proposal.document)
+    team_limits.check_proposal(ctx, proposal)
     with guards.scoped_hints(ctx):
         guards.run_all(ctx, proposal)
     await planning.yield_if_large(proposal.document)
@@ -300,6 +301,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         state.expanded,
         proposal.document.document,
     )
+    team_limits.check_proposal(ctx, proposal)
     rejections = guards.run_as_warnings(ctx, proposal)
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)

@@ -9,7 +9,7 @@ from coordinator.apitypes import compatibility
 from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
 from coordinator.config.reading import section_index
 from coordinator.config.rules import versions
-from coordinator.domains import accounts
+from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
@@ -143,11 +143,23 @@ def _roles_by_unreadable_feature(
     return result
 
 
+async def _accounts_with_deploy_scope(ctx: context.RequestContext) -> list[str]:
+    """Return the accounts that have such a token, and the groups of single sign-on that are mapped to the scope."""
+    settings, wall = await sso.load(ctx.store) or sso.Settings(), ctx.clock.wall()
+    holders = [
+        (one.name, one.scopes) for one in await accounts.tokens_of(ctx.store) if not one.is_expired(wall)
+    ]
+    holders += ((f"the group {group}", grant.scopes) for group, grant in settings.groups.items())
+    return sorted({name for name, own in holders if scopes.deployed_applications(own)})
+
+
 async def _lost_feature_warnings(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
     if protocol < features.NOTIFICATIONS.since and receivers.of_document(ctx.state.document):
         yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):
         yield "the release ignores the `uplink` of the master site, and rejects a document with that key"
+    if protocol < features.GRANTS.since and (teams := await _accounts_with_deploy_scope(ctx)):
+        yield f"the release ignores the scope `deploy`, so the tokens of {wording.listing(teams)} can no longer deploy"
     if protocol >= features.WINDOW.since:
         return
     labels = {label for site in ctx.state.document.sites.values() for label in site.labels}

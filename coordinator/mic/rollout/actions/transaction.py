@@ -19,7 +19,15 @@ from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import earlier_revisions, pending
-from coordinator.mic.rollout.planning import faults, owed_releases, restart_queue, returns, strategy, windows
+from coordinator.mic.rollout.planning import (
+    faults,
+    owed_releases,
+    restart_queue,
+    returns,
+    strategy,
+    team_limits,
+    windows,
+)
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.rollout.tracks import composition, renumbering, scopes, write_back
 from coordinator.mic.secrets import upkeep, versions
@@ -644,10 +652,14 @@ class Transaction:
         else:
             self.sign_new_target()
 
+    async def check_team_limits(self) -> None:
+        await team_limits.check_transaction(self.ctx, self.caller, self.state, self._documents.values())
+
     async def commit(self) -> None:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
         `RequestContext.commit` and `for_whole_system`.
         """
+        await self.check_team_limits()
         self._hold_halted_release_servers()
         await self.update_restart_delays()
         adopted = self.ctx.master.offers.offer_adopted_by_document(self.state.content.digest)

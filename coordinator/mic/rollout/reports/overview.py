@@ -23,6 +23,7 @@ from coordinator.config import (
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.restarts import pending, restart_status
+from coordinator.mic.rollout.planning import team_limits
 from coordinator.mic.rollout.reports import release_views, running_versions
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
@@ -37,7 +38,7 @@ class _Artifacts(dict[names.Digest, Mapping[str, tuple[str, ...]]]):
 
 
 async def overview(
-    ctx: context.RequestContext, _caller: context.Caller, request: api.Overview
+    ctx: context.RequestContext, caller: context.Caller, request: api.Overview
 ) -> api.ApplicationsView:
     """Describe the applications. Raises `NotFoundError` if the request names one that does not exist."""
     tracks.context_for_application(ctx, request.application)
@@ -63,7 +64,8 @@ async def overview(
                 name=name, revision=own.revision, versions=tuple(versions), releases=own.releases, sites=sites
             )
         )
-    return api.ApplicationsView(tuple(result))
+    own_releases = await team_limits.controllable_release_ids(ctx, caller)
+    return api.ApplicationsView(tuple(result), own_releases or msgspec.UNSET)
 
 
 async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:

@@ -1,0 +1,123 @@
+"""Authorizes the requests that only the scope `deploy:NAME` allows, by the rules in `request.deploy_rules`.
+
+Invariant: such a request is checked when it arrives, and again under the write lock before each of its commits. A grant
+that is removed, or a role that moves to another application, therefore also stops the requests that are in progress.
+"""
+
+import functools
+from collections.abc import Iterable
+
+import msgspec
+
+from coordinator.apitypes import base, routes, stages
+from coordinator.config import applications, grants, standby
+from coordinator.domains import accounts, scopes, sso
+from coordinator.mic.config import active_grants
+from coordinator.mic.programs import role_lookup
+from coordinator.mic.request import context, deploy_rules, permissions
+from coordinator.mic.request.deploy_rules import Subject
+from coordinator.mic.secrets import access
+from coordinator.support import wording
+
+_SECRET_CHANGES = frozenset({base.Verb.SECRET_PUT, base.Verb.SECRET_ROTATE})
+_SHOWN = 80
+
+
+async def authorize(
+    ctx: context.RequestContext, caller: context.Caller, route: routes.Route, request: msgspec.Struct
+) -> context.Caller:
+    """Return the caller for whom the handler acts. If the request needs the scope `deploy`, that caller is a viewer
+    with `team` set. Raises `NotAllowedError` if the request exceeds the scope.
+    """
+    if not permissions.may_try_as_team(caller.person, route) or _is_allowed_otherwise(
+        ctx, caller.person, route, request
+    ):
+        return caller
+    check = functools.partial(_check, ctx, caller, route, request)
+    viewer = msgspec.structs.replace(caller.person, rank=accounts.Rank.VIEWER)
+    return msgspec.structs.replace(caller, person=viewer, team=context.Team(await check(), check))
+
+
+def _is_allowed_otherwise(
+    ctx: context.RequestContext, person: accounts.Person, route: routes.Route, request: msgspec.Struct
+) -> bool:
+    rule = deploy_rules.OPERATIONS[route.verb]
+    secrets = deploy_rules.subjects(rule, request) if route.verb in _SECRET_CHANGES else ()
+    return permissions.allows(person, route, ctx.master_domain) and all(
+        access.has_secrets_scope(person, name) for name in secrets
+    )
+
+
+async def _check(
+    ctx: context.RequestContext, caller: context.Caller, route: routes.Route, request: msgspec.Struct
+) -> frozenset[str]:
+    """Check a team's request against the current state, and return the applications that the request may change."""
+    rule, named = deploy_rules.OPERATIONS[route.verb], scopes.deployed_applications(caller.person.scopes)
+    if denied := list(dict.fromkeys(deploy_rules.denied_parts(rule, request))):
+        raise deploy_rules.refusal(named, f"only an administrator can use {wording.listing(denied)}")
+    granted = await active_grants.deployable_by(ctx, caller.person)
+    requested = getattr(request, "application", "")
+    if not granted or requested in named - granted:
+        missing = requested if requested in named else min(named)
+        raise deploy_rules.refusal(
+            named,
+            f"the active document has no grant for {missing}",
+            f"ask an administrator to apply a document with the entry `grants.{missing}`",
+        )
+    subjects = () if rule.subject is Subject.NOTHING else deploy_rules.subjects(rule, request)
+    match rule.subject:
+        case Subject.NOTHING:
+            pass
+        case Subject.RELEASE if isinstance(request, stages.Steer) and request.revision and not requested:
+            pass
+        case Subject.APPLICATION | Subject.RELEASE:
+            return _check_application(granted, requested)
+        case Subject.ROLES:
+            _check_roles(ctx, caller, granted, subjects)
+        case Subject.GROUP:
+            _check_roles(ctx, caller, granted, _instances_of_group(ctx, granted, subjects[0]))
+        case Subject.NAMES:
+            _check_names(granted, subjects)
+    if route.verb in _SECRET_CHANGES:
+        await _check_no_sso_secret(ctx, granted, subjects)
+    return granted
+
+
+def _check_application(granted: frozenset[str], requested: str) -> frozenset[str]:
+    if not requested:
+        raise deploy_rules.refusal(granted, "it concerns the whole system", f"add --app {min(granted)}")
+    if requested not in granted:
+        raise deploy_rules.refusal(granted, f"it concerns the application {requested[:_SHOWN]}")
+    return frozenset((requested,))
+
+
+def _check_roles(
+    ctx: context.RequestContext, caller: context.Caller, granted: frozenset[str], roles: Iterable[str]
+) -> None:
+    for name in roles:
+        role = role_lookup.role(ctx, caller, name).name
+        if (owner := applications.of_role(ctx.state.document, role)) not in granted:
+            raise deploy_rules.refusal(granted, f"{role} belongs to the application {owner}")
+
+
+def _instances_of_group(ctx: context.RequestContext, granted: frozenset[str], name: str) -> list[str]:
+    groups = standby.groups(ctx.state.expanded)
+    if (group := groups.get(f"{standby.GROUP}{name}") or groups.get(name)) is None:
+        raise deploy_rules.refusal(granted, f"the active document has no standby group {name[:_SHOWN]}")
+    return [instance.role for instance in group.instances]
+
+
+def _check_names(granted: frozenset[str], names: Iterable[str]) -> None:
+    for name in names:
+        if not any(grants.owns_name(application, name) for application in granted):
+            prefixes = " or ".join(f"{application}/" for application in sorted(granted))
+            raise deploy_rules.refusal(granted, f"the name {name[:_SHOWN]!r} does not begin with {prefixes}")
+
+
+async def _check_no_sso_secret(
+    ctx: context.RequestContext, granted: frozenset[str], names: tuple[str, ...]
+) -> None:
+    """The document does not name the client secret of single sign-on, so a grant cannot keep it out of a team's prefix."""
+    settings = await sso.load(ctx.store)
+    if settings is not None and settings.secret_name in names:
+        raise deploy_rules.refusal(granted, f"{settings.secret_name} is the client secret of single sign-on")
