@@ -4,8 +4,10 @@ import datetime as dt
 import functools
 
 import pytest
+import yaml
 from playwright.async_api import expect
 
+from coordinator.apitypes import base, people
 from tests.support import browser, mic_world, simulated_chain
 
 pytestmark = [
@@ -73,3 +75,45 @@ async def test_the_page_shows_the_versions_of_all_branches_and_controls_one_appl
         await confirm(page, "signs")
         await mic_world.until(lambda: "welcome" in str(chain.mic.ctx.state.document.templates["signs"]))
         assert person.wrong == []
+
+
+def with_grant(**options):
+    whole = yaml.safe_load(simulated_chain.with_applications(4, **options))
+    whole["applications"]["signs"]["templates"]["signs"]["params"]["user"] = "signs"
+    return yaml.safe_dump(whole | {"grants": {"signs": {"users": ["signs"]}}})
+
+
+async def test_a_team_sees_only_the_buttons_that_work_for_its_application(anyio_backend):
+    async with simulated_chain.running(4, with_grant()) as chain, browser.opened(chain) as person:
+        page, request = person.page, people.CreateToken(name="signs-ci", scopes=("cfg:r", "deploy:signs"))
+        token = (await chain.call(base.Verb.TOKEN_CREATE, request))["token"]
+        await chain.apply(with_grant(shop="2"), application="shop", stages=("site:b001",))
+        link = await page.request.post(
+            f"{person.place}/session/link", headers={"Authorization": f"Bearer {token}"}
+        )
+        await page.goto(f"{person.place}/#login={(await link.json())['code']}")
+        await expect(page.get_by_role("navigation", name="Main")).to_be_visible()
+        await person.go("role/signs-b001")
+        await expect(page.get_by_role("button", name="Restart")).to_be_visible()
+        await expect(page.get_by_role("link", name="Users")).to_have_count(0)
+        await person.go("role/web-b001")
+        await expect(page.get_by_text("A team can read the logs of its own application")).to_be_visible()
+        await expect(page.get_by_role("button", name="Restart")).to_have_count(0)
+        await person.go("secrets")
+        await expect(page.get_by_label("Name")).to_have_value("signs/")
+
+        await person.go("change")
+        upload = {"name": "chain.yaml", "mimeType": "text/yaml", "buffer": with_grant(banner="sale").encode()}
+        await page.get_by_label("Files to upload").set_input_files(upload)
+        await page.get_by_text("Rollout options").click()
+        await page.get_by_placeholder("site:west, rest").fill("site:b001")
+        await page.get_by_role("button", name="Plan").click()
+        await expect(page.get_by_role("button", name="Apply")).to_be_enabled()
+        await expect(page.get_by_role("button", name="Prepare")).to_have_count(0)
+        await page.get_by_role("button", name="Apply").click()
+        await mic_world.until(lambda: len(chain.mic.ctx.state.rollouts_in_progress) == 2)
+
+        await person.go("applications")
+        await expect(page.get_by_role("button", name="Undo")).to_have_count(1)
+        await page.get_by_role("button", name="Pause").click()
+        await expect(page.get_by_role("button", name="Resume")).to_be_visible()

@@ -6,6 +6,7 @@ import { agreed, confirmed } from "./confirm.js";
 import { NEXT_ACTION } from "./current_rollout.js";
 import { h, refresh, show } from "./dom.js";
 import { compareNames, table } from "./table.js";
+import { deploys } from "./team.js";
 import { badge, count, listing, look, time } from "./words.js";
 
 const SITES_SHOWN = 250;
@@ -85,15 +86,16 @@ function overallState({ releases, sites }) {
 
 export async function applications(main, { who }) {
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
-  let latest = 0;
+  let [latest, ownReleases] = [0, []];
   const load = async () => {
     const number = (latest += 1);
-    const { applications: found } = await get(`${CFG}/applications`);
+    const { applications: found, own_releases: own = [] } = await get(`${CFG}/applications`);
     if (number !== latest) return;
+    ownReleases = own;
     refresh(list, found.length ? found.sort((a, b) => (a.name === "default") - (b.name === "default")).map(applicationCard) : card("", empty("The document declares no applications",
       "With applications, several teams release their programs independently. ", h("a", { href: "/docs/how-to/applications.html", target: "_blank" }, "Read how"), ".")));
   };
-  const button = (id, label, name, act, kind) => who.role === "administrator" && h("button", { id, class: kind, "aria-label": `${label} ${name}`, onclick: tried(alert, act, load) }, label);
+  const button = (id, label, name, act, kind) => h("button", { id, class: kind, "aria-label": `${label} ${name}`, onclick: tried(alert, act, load) }, label);
   const steer = (action, revision, more = {}) => send("POST", `${CFG}/stages/${action}`, { revision, any_kind: true, ...more });
 
   const undo = (revision) => async () => {
@@ -108,15 +110,16 @@ export async function applications(main, { who }) {
     if (fields) await send("POST", `${CFG}/rollback`, { to: back, application, message: `rollback of ${application} to revision ${back}`, ...fields });
   };
 
-  function releaseBanner(name, { revision, state, message, author, reason, applications: joint, sites: { running, waiting, failed } }) {
+  function releaseBanner(name, { id, revision, state, message, author, reason, applications: joint, sites: { running, waiting, failed } }) {
     const [action, label] = NEXT_ACTION[state] ?? [];
     const others = joint.filter((other) => other !== name);
+    const mayControl = who.role === "administrator" || ownReleases.includes(id);
     const subject = `release ${revision} of ${name}`;
     return banner(look(state).tone, `Release ${revision} is ${state}${message && `: ${message}`}`,
       [`Started by ${author}. It runs at ${running.length} of ${count(running.length + waiting.length + failed.length, "site")}${failed.length ? `, and has failed at ${listing(failed)}` : ""}.`, reason,
         joint.length !== 1 && `This release is shared with ${listing(others) || "all applications"}, so its controls act on them too.`],
-      action && button(`${name}-${revision}-${action}`, label, subject, () => steer(action, revision)),
-      button(`${name}-${revision}-undo`, "Undo", subject, undo(revision), "danger"));
+      mayControl && action && button(`${name}-${revision}-${action}`, label, subject, () => steer(action, revision)),
+      mayControl && button(`${name}-${revision}-undo`, "Undo", subject, undo(revision), "danger"));
   }
 
   function applicationCard(application) {
@@ -124,7 +127,7 @@ export async function applications(main, { who }) {
     const numbers = new Map(versions.map(({ revision, first_revision: first }) => [revision, first]));
     const sites = application.sites.map((site) => ({ ...site, releaseNumbers: site.revisions.map((one) => numbers.get(one) || one) }));
     return card([name, badge(overallState(application)), name === "default" && h("small", {}, "The roles outside all other applications"),
-      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
+      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && (who.role === "administrator" || deploys(who, name)) && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
     releases.map((release) => releaseBanner(name, release)), versionTable({ name, versions, sites }), waitList(sites), siteTiles(name, sites));
   }
 

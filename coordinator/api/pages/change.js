@@ -40,7 +40,12 @@ function problemDetails(problem, editedNames = []) {
   return [trouble(problem), others.length > 0 && h("ul", {}, others.map(({ file, message, hint }) => h("li", {}, `${file}: ${message}`, hint && h("small", {}, ` ${hint}`))))];
 }
 
-function rolloutOptions(changed) {
+// A team applies only the section of its own application.
+const isTeam = (who) => who.role !== "administrator" && who.deploys?.length > 0;
+
+function rolloutOptions(changed, who) {
+  const application = isTeam(who) && select(who.deploys.map((name) => [name, name]));
+  if (application) application.addEventListener("change", changed);
   const stages = textInput({ placeholder: "1, 10%, site:west, rest" });
   const by = select([["", "As in the document"], ["server", "Single servers"], ["site", "Whole sites"]]);
   const window = textInput({ placeholder: "22:00-05:00" });
@@ -52,14 +57,14 @@ function rolloutOptions(changed) {
     field("Stages", stages, "The rollout stops at the first failure. Leave this empty to use the document's setting."),
     field("Stage unit", by),
     field("Maintenance window", window, "The times are in each site's local time zone."),
-    field("Minutes to confirm", minutes, "Unless you confirm the change within this time, the previous revision is restored.")),
+    !application && field("Minutes to confirm", minutes, "Unless you confirm the change within this time, the previous revision is restored.")),
   toggle(autoRevert, "Revert automatically if a server fails"), toggle(replace, "Replace the rollout in progress"));
   const values = () => {
     const list = stages.value.split(",").map((stage) => stage.trim()).filter(Boolean);
-    const all = { stages: list.length > 0 && list, by: by.value, window: window.value.trim(), confirm_s: minutes.valueAsNumber * 60, auto_revert: autoRevert.checked, ...start.values(), replace: replace.checked };
+    const all = { application: application?.value, stages: list.length > 0 && list, by: by.value, window: window.value.trim(), confirm_s: minutes.valueAsNumber * 60, auto_revert: autoRevert.checked, ...start.values(), replace: replace.checked };
     return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
   };
-  return { element: [start.element, element], values };
+  return { element: [application && field("Application", application, "Only the section of this application is applied."), start.element, element], values };
 }
 
 // The plan, with the buttons that carry out exactly what was planned.
@@ -74,7 +79,7 @@ function planning(draft, who, conflict) {
   let idempotencyKey = ""; // kept after a lost response, so that a retry cannot apply the change twice
 
   const enableButtons = () => {
-    const verdict = planned && who.role === "administrator" && verdictOf(planned);
+    const verdict = planned && (who.role === "administrator" || isTeam(who)) && verdictOf(planned);
     apply.disabled = !["direct", "migration", "source", "early"].includes(verdict);
     prepare.disabled = verdict !== "direct";
   };
@@ -84,7 +89,7 @@ function planning(draft, who, conflict) {
     [planned, idempotencyKey, inputs] = [null, "", inputs + 1];
     enableButtons();
   };
-  const options = rolloutOptions(invalidate);
+  const options = rolloutOptions(invalidate, who);
 
   async function plan() {
     const before = inputs;
@@ -137,12 +142,12 @@ function planning(draft, who, conflict) {
       enable(planButton);
     }
   }
-  const note = who.role !== "administrator" && h("span", { class: "quiet" }, "Only administrators can apply a change.");
-  return { invalidate, below: [options.element, buttons(planButton)], element: card("Review and apply", result, failure, field("Message", message), buttons(apply, prepare, note)) };
+  const note = who.role !== "administrator" && !isTeam(who) && h("span", { class: "quiet" }, "Only administrators can apply a change.");
+  return { invalidate, below: [options.element, buttons(planButton)], element: card("Review and apply", result, failure, field("Message", message), buttons(apply, !isTeam(who) && prepare, note)) };
 }
 
 export async function change(main, { who }) {
-  const readonly = who.role === "viewer";
+  const readonly = who.role === "viewer" && !isTeam(who);
   const [active, editor, schema] = await Promise.all([activeDocument(), loadEditor(), get(`${CFG}/schema`).then((response) => response.schema, () => null)]);
   const [intro, alert] = [h("span", {}), h("div", { role: "alert" })];
   const draft = new Draft(who, (file, changed) => editor(file, { changed, schema, readonly }), () => { plan.invalidate(); describe(); });

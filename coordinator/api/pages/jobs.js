@@ -7,6 +7,7 @@ import { h, keepInAddress, poll, refresh, show } from "./dom.js";
 import { cancelQueued } from "./job_history.js";
 import { jobRuns } from "./job_runs.js";
 import { sortableTable } from "./table.js";
+import { operableRoles } from "./team.js";
 import { badge, count, listing, time, urgency } from "./words.js";
 
 const WHEN_BACK = [["", "Skip"], ["3600", "Queue for 1 hour"], ["86400", "Queue for 1 day"], ["604800", "Queue for 7 days"]];
@@ -36,7 +37,7 @@ function question(selected, isQueued) {
 }
 
 export async function jobs(main, { query, who }) {
-  const mayRun = who.role !== "viewer";
+  const [mayRun, isOperable] = [who.role !== "viewer" || who.deploys?.length > 0, await operableRoles(who)];
   const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Job, server or site" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const whenBack = select(WHEN_BACK);
@@ -47,7 +48,8 @@ export async function jobs(main, { query, who }) {
     const word = selected.length === 1 ? selected[0].role : String(selected.length);
     if (await confirmed(question(selected, whenBack.value), "Run", word)) await runs.start(selected.map((job) => job.role), Number(whenBack.value));
   });
-  const runAll = h("button", { onclick: () => start(matching) });
+  const runnable = () => matching.filter(({ role }) => isOperable(role));
+  const runAll = h("button", { onclick: () => start(runnable()) });
   const list = sortableTable("Jobs", [
     ["Job", ({ role }) => link("role", role), ({ role }) => role],
     ["Result", result, (job) => urgency(resultOf(job))],
@@ -56,7 +58,7 @@ export async function jobs(main, { query, who }) {
     ["Last run", (job) => time(job.last_run?.started), (job) => job.last_run?.started ?? 0],
     ["Last success", (job) => time(job.last_success), (job) => job.last_success],
     ["Next run", nextRun, (job) => job.next_run],
-    mayRun && ["", ({ role, queued_until: queuedUntil }) => buttons(h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run"),
+    mayRun && ["", ({ role, queued_until: queuedUntil }) => isOperable(role) && buttons(h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run"),
       queuedUntil > 0 && h("button", { "aria-label": `Cancel the queued runs of ${role}`, onclick: tried(alert, () => cancelQueued(role), load) }, "Cancel"))],
   ].filter(Boolean), { sortedBy: "Result", ifEmpty: empty("No jobs found", "A job is a role of type job, which runs a program on a schedule or on request.") });
 
@@ -64,8 +66,8 @@ export async function jobs(main, { query, who }) {
     const wanted = text.value.trim().toLowerCase();
     matching = all.filter(({ role, server, site }) => [role, server, site].some((word) => word.toLowerCase().includes(wanted)));
     show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "job"));
-    show(runAll, `Run ${count(matching.length, "job")}`);
-    runAll.hidden = matching.length < 2;
+    show(runAll, `Run ${count(runnable().length, "job")}`);
+    runAll.hidden = runnable().length < 2;
     runAll.disabled = loadedLabel !== label.value.trim(); // the table does not reflect the filter yet
     list.draw(matching);
   };

@@ -29,7 +29,7 @@ import { tiers } from "./tiers.js";
 import { tick } from "./words.js";
 
 const everyone = () => true;
-const unlimited = (who) => !who.limited;
+const unlimited = (who) => !who.limited && !who.onlyDeploys;
 const masterDomain = (who) => who.central;
 const administrators = (who) => who.central && who.role === "administrator";
 // By section, each page's address, title and function, and the accounts whose navigation lists the page.
@@ -54,7 +54,7 @@ const SECTIONS = {
     ["artifacts", "Artifacts", artifacts, masterDomain],
   ],
   Access: [
-    ["join", "Join", join, masterDomain],
+    ["join", "Join", join, (who) => who.central && !who.onlyDeploys],
     ["people", "Users", access, unlimited],
     ["audit", "Audit log", audit, administrators],
   ],
@@ -97,7 +97,7 @@ function frame() {
     finder,
     h("span", { id: "link", role: "status" }),
     h("a", { class: "manual", href: "/docs/", target: "_blank" }, "Manual"),
-    h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}`)),
+    h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}${who.deploys?.length ? `, deploys ${who.deploys.join(", ")}` : ""}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
   const listed = Object.entries(SECTIONS).map(([section, pages]) => [section, pages.filter(([, , , isListed]) => isListed(who))]).filter(([, pages]) => pages.length);
   show(side, h("nav", { "aria-label": "Main" }, listed.map(([section, pages]) => [
@@ -166,13 +166,14 @@ async function turn() {
 }
 
 // `central` accounts see the whole system. An account of the master domain is `limited` if it may only work at some
-// sites, or if its token's scopes do not allow it to read the history.
+// sites, or if its token's scopes do not allow it to read the history. A token that `onlyDeploys` acts as a viewer.
 async function withReach(account) {
   const inMasterDomain = !account.master_domain || account.domain === account.master_domain || account.first;
   const mayBeLimited = inMasterDomain && account.role !== "administrator";
   const isDenied = () => get(`${CFG}/revisions`, { limit: 1 }).then(() => false, (problem) => problem.code === "not_allowed");
   const limited = mayBeLimited && (Boolean(account.site_limit) || await isDenied());
-  return { ...account, limited, central: inMasterDomain && !limited };
+  const onlyDeploys = account.scopes?.length > 1 && account.scopes.every((scope) => scope === "cfg:r" || scope.startsWith("deploy:"));
+  return { ...account, role: onlyDeploys ? "viewer" : account.role, limited, onlyDeploys, central: inMasterDomain && !limited };
 }
 
 async function start() {

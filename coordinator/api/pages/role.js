@@ -10,6 +10,7 @@ import { logCard } from "./log.js";
 import { healthOf, isJob } from "./role_rows.js";
 import { roleProblem } from "./server.js";
 import { table } from "./table.js";
+import { operableRoles } from "./team.js";
 import { age, badge, look, shellCommand, sum, time } from "./words.js";
 
 const EXIT_CAUSES = {
@@ -72,7 +73,7 @@ function history({ exits }) {
 export async function role(main, { about: [name = ""], who }) {
   const path = `${CFG}/roles/${encodeURIComponent(name)}`;
   const [top, parameters, bottom, alert] = [h("div", {}), h("div", {}), h("div", {}), h("div", { role: "alert" })];
-  const mayOperate = who.role !== "viewer";
+  const mayOperate = (await operableRoles(who))(name);
   let version = ""; // of the displayed parameters
 
   const restart = tried(alert, async () => {
@@ -95,7 +96,7 @@ export async function role(main, { about: [name = ""], who }) {
   }
   await load();
   const log = mayOperate && logCard(name, `${path}/logs`);
-  show(main, top, alert, runs.element, group, log ? log.element : card("Log", empty("Only operators and administrators can read logs")), parameters, bottom);
+  show(main, top, alert, runs.element, group, log ? log.element : card("Log", empty("Only operators and administrators can read logs", who.deploys?.length > 0 && "A team can read the logs of its own application.")), parameters, bottom);
   const stopPolling = keepCurrent(main, load);
   return () => { stopPolling(); if (log) log.stop(); };
 }

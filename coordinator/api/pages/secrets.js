@@ -6,6 +6,7 @@ import { confirmed } from "./confirm.js";
 import { h, refresh, show } from "./dom.js";
 import { folderHeading, folderRows } from "./folders.js";
 import { sortableTable, table } from "./table.js";
+import { ownsName } from "./team.js";
 import { badge, count, time, urgency } from "./words.js";
 
 const SECRETS = `${ADMIN}/secrets`;
@@ -43,7 +44,9 @@ export async function secrets(main, { query, who }) {
       [link("secret", entry.name, name), entry.lost ? badge("failed", "value lost") : String(entry.version), count(entry.roles, "role"), time(entry.created), entry.author]),
     empty("There are no secrets here", "A secret is a password or a key. Tiercast sends a secret only to the servers that use it.")));
   await load();
-  show(main, folderHeading("Secrets", "secrets", folder), card("", list), who.role === "administrator" && card("Set a secret", valueForm({ value: folder }, load)));
+  const isAdministrator = who.role === "administrator";
+  const prefix = isAdministrator || ownsName(who, folder) ? folder : `${who.deploys?.[0]}/`;
+  show(main, folderHeading("Secrets", "secrets", folder), card("", list), (isAdministrator || ownsName(who, prefix)) && card("Set a secret", valueForm({ value: prefix }, load)));
   return keepCurrent(main, load);
 }
 
@@ -76,6 +79,6 @@ export async function secret(main, { about: [name = ""], who }) {
   const reveal = tried(alert, async () => show(value, displayed((await send("POST", `${SECRETS}/reveal`, { name })).value), buttons(h("button", { onclick: hide }, "Hide"))));
   await load();
   hide();
-  show(main, top, alert, who.role === "administrator" && h("div", { class: "columns" }, card("Value", value), card("Change the value", valueForm({ value: name, isFixed: true }, () => { hide(); return load(); }))), card("Delivery", uses.element));
+  show(main, top, alert, (who.role === "administrator" || ownsName(who, name)) && h("div", { class: "columns" }, who.role === "administrator" && card("Value", value), card("Change the value", valueForm({ value: name, isFixed: true }, () => { hide(); return load(); }))), card("Delivery", uses.element));
   return keepCurrent(main, load);
 }
