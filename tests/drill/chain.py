@@ -21,6 +21,7 @@ from tests.support import conditions
 
 MANUAL = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to" / "standbys.md"
 COORDINATOR = "hq1"
+SIGNS_USER = "daemon"
 ZONES = {"north": 0, "south": 12, "east": 6}
 """The offset of each branch's time zone from UTC, in hours."""
 _BOOT = (
@@ -124,6 +125,8 @@ class Chain:
         self.uplink = ""
         self.signs = ""
         """The version of the application `signs`, or an empty string if the document declares no application."""
+        self.signs_token = ""
+        """The token that may only deploy the signs, or an empty string if they have no grant."""
         self.builder, self.launchers = None, {}
         """The builder of Tiercast's own releases, and the launcher of each server that runs from a release."""
         self.notes = {}
@@ -136,12 +139,13 @@ class Chain:
 
     # --- the command line -----------------------------------------------------------------------------------------
 
-    def run(self, *words, on=None, text=None):
+    def run(self, *words, on=None, text=None, token=""):
         """Run `tiercast` at the operator's desk, or on a server with that server's data directory."""
         words = [*map(str, words), *(("--dir", str(self.root / on)) if on else ())]
+        environment = self._environment | ({"TIERCAST_TOKEN": token} if token else {})
         done = subprocess.run(
             [*network.inside(on or network.HEAD_OFFICE), self.program, *words],
-            input=text or "", capture_output=True, text=True, env=self._environment, cwd=self.root, check=False, timeout=400,
+            input=text or "", capture_output=True, text=True, env=environment, cwd=self.root, check=False, timeout=400,
         )  # fmt: skip
         output = f"$ tiercast {' '.join(words)}\n{done.stdout}{done.stderr}exit {done.returncode}\n"
         with (self.root / "commands.log").open("a", encoding="utf-8") as log:
@@ -181,9 +185,9 @@ class Chain:
     def has_outbox(self):
         return self.offers("kv take", "--follow")
 
-    def apply(self, *options, wait="20s"):
+    def apply(self, *options, wait="20s", token=""):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
-        return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options)
+        return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options, token=token)
 
     def _document(self):
         example = re.search(r"```yaml\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)[1]
@@ -222,12 +226,15 @@ class Chain:
             **({"exec": {"user": "nobody"}} if self._has_exec else {}),
             "structure": {network.HEAD_OFFICE: head_office},
             **({"applications": {"signs": self._signs()}} if self.signs else {}),
+            **({"grants": {"signs": {"users": [SIGNS_USER]}}} if self.signs_token else {}),
         }  # fmt: skip
 
     def _signs(self):
         script = 'echo "$VERSION" >> "$JOURNAL"; [ "$VERSION" = "$(basename "$VERSION" -broken)" ] && exec sleep infinity'
         environment = {"VERSION": "{var:version}", "JOURNAL": f"{self.record.journals}/{{server}}.signs"}
         sign = {"type": "process", "params": {"command": ["sh", "-c", script], "environment": environment}}
+        if self.signs_token:
+            sign["params"]["user"] = SIGNS_USER
         return {"variables": {"version": self.signs}, "templates": {"sign": sign}}
 
     def build_release(self, suffix=""):

@@ -10,6 +10,7 @@ from tests.drill import changes, promises, steps, upgrades, upkeep
 from tests.drill.steps import step
 
 PROMPT_S = 60.0
+NOT_ALLOWED = 9
 OWN = ("--app", "signs")
 
 
@@ -41,14 +42,18 @@ def _open(chain):
         _expect(chain, chain.signs)
 
 
-def _release(chain, *options, suffix="", wait="20s"):
+def _release(chain, *options, suffix="", wait="20s", token=""):
     """Apply a new version of the signs, and return the version before it, or None if the change was rejected."""
     before, chain.signs = chain.signs, f"{time.monotonic_ns()}{suffix}"
-    done = chain.apply(*OWN, *options, wait=wait)
-    if done.returncode not in changes.REJECTED:
+    done = chain.apply(*OWN, *options, wait=wait, token=token)
+    if done.returncode not in {*changes.REJECTED, NOT_ALLOWED}:
         return before
     chain.signs = before
-    if "in progress" in done.stderr and not any(word in done.stderr for word in ("migration", "confirm")):
+    if (
+        not token
+        and "in progress" in done.stderr
+        and not any(word in done.stderr for word in ("migration", "confirm"))
+    ):
         chain.record.violations.append(f"P14: the shop's rollout blocks the signs: {done.stderr}")
     return None
 
@@ -62,6 +67,40 @@ def release_signs_while_the_shop_waits(chain, how):
     before = _release(chain, *options, suffix="-broken" * (how == "broken"), wait="60s")
     if before is not None:
         chain.signs = before if how == "broken" else chain.signs
+        _expect(chain, chain.signs)
+
+
+def _grant(chain):
+    """Give the signs a grant and their team a token, unless they have them."""
+    if not chain.signs_token:
+        chain.record.journals.chmod(0o777)
+        for journal in chain.record.journals.glob("*.signs"):
+            journal.chmod(0o666)
+        chain.signs_token = "-"  # the document now has the grant
+        chain.notes.pop("undo", None)
+        changes.plain(chain)
+        if not chains.until(lambda: chain.apply("--now", "--replace").returncode not in changes.REJECTED, 90):
+            raise chains.SetupError("the grant was not accepted")
+    scopes = ("--scope", "cfg:r", "--scope", "deploy:signs")
+    chain.signs_token = chain.must(
+        "admin", "token", "create", "signs-ci", *scopes
+    ).strip()  # a restore may lose it
+
+
+@step(lambda chain: [()] if _is_possible(chain) and chain.offers("admin token create", "deploy:") else [])
+def release_signs_with_their_token(chain):
+    """The team's token releases the signs, but can neither start nor undo the waiting release of the shop."""
+    _open(chain)
+    _grant(chain)
+    changes.release(chain, "all", "window-nowhere")
+    for words in (
+        ("apply", "chain.json", "--now", "--yes"),
+        ("rollout", "resume", "--now"),
+        ("rollback", "--yes"),
+    ):
+        if chain.run(*words, token=chain.signs_token).returncode != NOT_ALLOWED:
+            chain.record.violations.append(f"P15: the team's token was not refused for `{' '.join(words)}`")
+    if _release(chain, "--now", wait="60s", token=chain.signs_token) is not None:
         _expect(chain, chain.signs)
 
 

@@ -52,7 +52,7 @@ def first(chain, branches):
     if chain.example:
         document[naming.STYLE] = {"example": True}
     if any(branch.signs for branch in branches):
-        _add_sign_template(document)
+        _add_sign_template(document, chain)
         teams.declare(document, chain.applications)
     for branch in branches:
         add_branch(document, branch)
@@ -82,13 +82,17 @@ def _templates(chain):
     }
 
 
-def _add_sign_template(document):
+def _add_sign_template(document, chain):
     environment = {setting.upper(): f"{{var:{name}}}" for setting, name in teams.SIGN_VARIABLES.items()}
     params = {
         "command": [f"{BIN}/sign"],
         "environment": environment,
         "ready": {"tcp": SIGN_PORT, "interval": "1h"},
     }
+    if (
+        chain.grants
+    ):  # a grant adds this variable, so the signs would otherwise restart whenever they are declared
+        params["user"], environment["TIERCAST_NO_NEW_PRIVILEGES"] = teams.SIGNS, "1"
     document["templates"]["sign"] = {"type": "process", "params": params}
     document["variables"] |= dict.fromkeys(teams.SIGN_VARIABLES.values(), "0")
 

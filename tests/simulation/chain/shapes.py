@@ -51,6 +51,8 @@ class Chain(msgspec.Struct, frozen=True):
     """How many of `teams.APPLICATIONS` the first document declares."""
     calls: int = 0
     """Whether each sign calls the shop on its server, at the port that the document gives that shop."""
+    grants: int = 0
+    """Whether the signs have a grant while they are declared, and their team has its own token."""
 
 
 def draw(number):
@@ -83,7 +85,7 @@ def draw(number):
     branches[0] = msgspec.structs.replace(branches[0], printers=branches[0].shops * sometimes(0.5))
     if sometimes(0.5):
         chain = msgspec.structs.replace(
-            chain, applications=rng.choice((0, 1, 1, 1, 2, 2)), calls=sometimes(0.5)
+            chain, applications=rng.choice((0, 1, 1, 1, 2, 2)), calls=sometimes(0.5), grants=sometimes(0.7)
         )
         branches = [msgspec.structs.replace(one, signs=min(one.servers, 2)) for one in branches]
     return chain, tuple(branches)

@@ -11,6 +11,8 @@ from tests.simulation.chain import naming
 SHOP, SIGNS = "shop", "signs"
 APPLICATIONS = {SIGNS: ("sign",), SHOP: ("shop", "db", "report")}
 """The templates of each application, in the order in which a chain declares the applications."""
+ACCOUNT = "signs-ci"
+"""The account of the token that may only deploy the signs."""
 SIGN_VARIABLES = {"version": "sign_version", "banner": "banner"}
 """The variable behind each setting of a sign."""
 STEP = "step"
@@ -45,6 +47,8 @@ def fold(document, applications):
         templates |= {STEP: step} if step and name == SIGNS else {}
         document.setdefault("applications", {})[name] = {**settings, "templates": templates}
     if SIGNS in applications:
+        if user := document["applications"][SIGNS]["templates"]["sign"]["params"].get("user"):
+            document["grants"] = {SIGNS: {"users": [user]}}
         sites = {name: _take_sign_variables(site) for name, site in document["sites"].items()}
         document["applications"][SIGNS] |= {
             "variables": _take_sign_variables(document),

@@ -25,11 +25,11 @@ KEYS = {
         **_all(STEP, "schema general domains templates sites servers roles structure rollout keys"),
         **_all(STEP, "variables exec site_templates notify applications"),
         **_all(UNUSED, "aliases requirements overrides"),
-        "grants": UNUSED,
+        "grants": STEP,
         "transition": "only the migration planner writes it",
     },
     "Application": _all(STEP, "variables sites rollout window templates"),
-    "Grant": _all(UNUSED, "users keys"),
+    "Grant": {"users": STEP, "keys": UNUSED},
     "ApplicationSite": _all(STEP, "variables"),
     "ApplicationRollout": {
         **_all(STEP, "stages stage_time keep keep_per auto_revert replace"),

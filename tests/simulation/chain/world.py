@@ -20,7 +20,8 @@ COMMAND_S = 400.0
 START_S = 60.0
 POLL_S = 5.0
 SYNC_S = 6.0
-REFUSED = frozenset({1, 3, 4, 8, 9, 64})
+NOT_ALLOWED = 9
+REFUSED = frozenset({1, 3, 4, 8, NOT_ALLOWED, 64})
 """The exit codes with which a command says that it has changed nothing."""
 
 
@@ -51,6 +52,8 @@ class World:
         """For each other name that a site, a role or a group has had, the name that steps and the checker use."""
         self.secrets = {}
         """The number of the change that has last set each secret."""
+        self.team_token = ""
+        """The token that may only deploy the signs, if the chain has grants."""
         self.releases = []
         self.servers = {}
         self.records = records.Records()
@@ -74,22 +77,34 @@ class World:
 
     # --- commands -------------------------------------------------------------------------------------------------
 
-    def start(self, words, machine, name="command", given=b""):
+    def start(self, words, machine, name="command", given=b"", token=""):
+        def run():
+            console = session.here()
+            if token:
+                console.environment = {**console.environment, session.TOKEN: token}
+            return main.run([str(word) for word in words], console)
+
         process = kernel.Process(machine, name)
         process.streams = standard_library.Streams(given)
-        KERNEL.start(process, lambda: main.run([str(word) for word in words], session.here()))
+        KERNEL.start(process, run)
         return process
 
-    def tiercast(self, *words, on=None, given="", must=False, quiet=False):
-        """Run a command, by default at the operator's desk, and let time pass until it exits."""
+    def tiercast(self, *words, on=None, given="", must=False, quiet=False, token=""):
+        """Run a command, by default at the operator's desk, and let time pass until it exits. The team of the signs
+        first tries its own commands with its own token.
+        """
+        if self.team_token and not (token or on or must) and applications.team_named(words) == "signs":
+            result = self.tiercast(*words, given=given, quiet=quiet, token=self.team_token)
+            if result.status != NOT_ALLOWED:
+                return result
         machine = on or self.desk
         if not machine.is_on:
             return Result(8, "", "the machine is off")
         names = naming.current(self.document)
         words = [naming.translate(str(word), names) for word in words]
         line = shlex.join(words)
-        self.tell(f"{machine.name}$ tiercast {line}")
-        process = self.start(words, machine, given=given.encode())
+        self.tell(f"{'team' if token else machine.name}$ tiercast {line}")
+        process = self.start(words, machine, given=given.encode(), token=token)
         if not KERNEL.run(COMMAND_S, lambda: not process.is_alive):
             raise records.BrokenPromiseError("P7", f"`tiercast {line}` does not end")
         texts = (process.streams.output, process.streams.errors)

@@ -21,6 +21,7 @@ from coordinator.host import event_loop, lock, logs, machine_addresses, machine_
 from coordinator.mic.config import compiling
 from coordinator.support import disk_thread, syscalls
 from nodeagent.supervision import (
+    accounts,
     child_setup,
     control_group,
     fork_client,
@@ -88,6 +89,7 @@ def _install_processes():
     ]
     process_tree.set_subreaper = lambda **_named: False
     process_tree.exited_children = frozenset
+    accounts.find = lambda _user, _group: accounts.Account()
     control_group.root = lambda: None
     child_setup.reset_ignored_signals, child_setup.can_set_limits = (lambda: None), (lambda _bounds: True)
     child_setup.find_sandbox_problem = lambda _bounds, _directory, _files=(): ""
