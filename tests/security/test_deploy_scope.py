@@ -93,6 +93,13 @@ async def test_the_scope_needs_a_grant_at_the_time_of_each_request():
     assert "deploys" not in await teams.succeed(Verb.WHOAMI, None)
 
 
+async def test_a_grant_can_be_removed_during_the_rollout_of_another_team():
+    teams = await teams_with(STAGED)
+    await teams.change(source("2", "1", STAGED))
+    await teams.change(source("2", "1", STAGED, NO_GRANT), 80)
+    await teams.refuse(*apply(section()))
+
+
 async def test_a_request_that_waits_for_the_lock_is_checked_against_the_state_that_it_would_change():
     teams, results = await teams_with(), []
     before = teams.ctx.state.audit_next
@@ -137,6 +144,15 @@ async def test_a_team_validates_plans_applies_steers_and_rolls_back_its_applicat
     assert both(teams) == ("1 1", "2 2")
     await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs"))
     assert both(teams) == ("1 1", "1 1")
+
+
+async def test_a_team_pins_a_branch_and_replaces_its_own_staged_release():
+    teams, staged = await teams_with(), {"rollout": {**CANARY, "replace": True}}
+    await teams.succeed(*apply(section("2", staged)))
+    pin = {"sites": {"south": {"variables": {"signs": "0"}}}}
+    await teams.succeed(*apply(section("2", staged, pin)))
+    await teams.succeed(*apply(section("3", staged, pin)), 80)
+    assert both(teams) == ("1 1", "3 0")
 
 
 @pytest.mark.parametrize("others", [True, False])
@@ -288,6 +304,8 @@ async def test_a_team_cannot_pass_resume_or_replace_a_paused_change_of_the_platf
     assert (await teams.steer("pause"))[0] == ""
     for hurried in ({"urgent": True}, {"replace": True}, {"replace": True, "window": NIGHT["window"]}):
         await teams.refuse(*apply(section("2", USES_SHARED_VALUE), **hurried))
+    newest_wins = {"rollout": {"replace": True, "stages": ["site:north", "rest"], **NIGHT}}
+    await teams.refuse(*apply(section("2", USES_SHARED_VALUE, newest_wins)))
     await teams.send(*apply(section("1", USES_SHARED_VALUE), replace=True))
     await teams.refuse(*steer("resume"))
     assert [state for _, state in await teams.releases()] == ["paused"]

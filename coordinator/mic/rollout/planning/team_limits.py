@@ -12,6 +12,8 @@ Invariants of a team's transaction:
 
 from collections.abc import Iterable, Sequence
 
+import msgspec
+
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
 from coordinator.config import application_parts, applications, grants, model
@@ -23,9 +25,10 @@ from coordinator.mic.rollout.planning import conditions, guards, owed_releases, 
 from coordinator.mic.rollout.tracks import composition, request, scopes
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
-from coordinator.propagation.protocol import restarts
+from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
+_Conditions = objects.RestartConditions
 _ASK = "ask an administrator to apply the change"
 _WAIT = "try again when that release has finished, or ask an administrator"
 
@@ -69,7 +72,7 @@ async def check_steering(ctx: context.RequestContext, caller: context.Caller, ac
     for record in await _foreign_releases(own):
         if record in named and (action.revision or record.id == getattr(latest.record, "id", "")):
             raise _foreign_error(team, record, "act on")
-        windows = (one.conditions.period for one in (await _restarts_for(own, record)).values())
+        windows = (one.period for one in (await _waiting_servers(own, record)).values())
         if action.now and (not record.activated or any(windows)):
             raise _foreign_error(team, record, "hurry")
 
@@ -177,18 +180,47 @@ def _is_disturbed(ctx: context.RequestContext, record: Record, after: mic_state.
     later = next((one for one in after.latest_rollout.unfinished if one.id == record.id), None)
     if later is None:
         return record.is_halted or not (record.is_replaceable or record in before.owed)
+    successor = after.latest_rollout.staged
+    if (
+        successor is not None
+        and successor != before.staged
+        and owed_releases.is_replaced_by(later, successor)
+    ):
+        return True
     is_restaged = not record.activated and later.version != record.version
     return is_restaged or (later.state, later.ignores_window) != (record.state, record.ignores_window)
 
 
-async def _restarts_for(ctx: context.RequestContext, record: Record) -> dict[names.ServerId, pending.Restart]:
-    """Return the restart of each server on which the application has yet to start an activated release."""
+async def _waiting_servers(ctx: context.RequestContext, record: Record) -> dict[names.ServerId, _Conditions]:
+    """Return the conditions of each server on which the application has yet to start an activated release."""
     if record.is_replaced or not record.activated:
         return {}
-    scope, owed = await scopes.of_revision(ctx, record.own_revision), pending.restarts_by_server(ctx)
+    scope = await scopes.of_revision(ctx, record.own_revision)
     affected = ctx.state.document.servers if scope is None else scope.servers
-    unstarted = owed_releases.unstarted_servers(ctx.convergence, record, affected)
-    return {server: owed[server] for server in unstarted if server in owed}
+    return _owed_conditions(
+        ctx, ctx.state, owed_releases.unstarted_servers(ctx.convergence, record, affected)
+    )
+
+
+def _owed_conditions(
+    ctx: context.RequestContext, state: mic_state.State, servers: Iterable[names.ServerId]
+) -> dict[names.ServerId, _Conditions]:
+    """Return the conditions under which servers start the active revision of `state`. A server's next restart may be
+    an earlier one, for an urgent fix.
+    """
+    result, changes = {}, pending.changes_of(ctx, state)
+    for server in servers:
+        entry, running = ctx.convergence.targets[server], pending.running_revision(ctx, server)
+        owed = restarts.combine_conditions(
+            one.change.conditions
+            for one in changes
+            if entry.name in one.servers
+            and restarts.applies_to_switch(one.change, running, state.version.revision)
+        )
+        if owed is not None:
+            period = restarts.maintenance_window_text(owed, entry.site, state.document)
+            result[server] = msgspec.structs.replace(owed, period=period)
+    return result
 
 
 async def _check_not_hurried(
@@ -201,19 +233,18 @@ async def _check_not_hurried(
     """A server runs one revision of an application, so the team's change carries every earlier one that the server owes."""
     if not record.activated and _entries_of(ctx, record, ctx.state) != _entries_of(ctx, record, after):
         raise _foreign_error(team, record, "hurry")
-    waiting = await _restarts_for(ctx, record)
-    later = pending.restarts_by_server(ctx, after) if waiting else {}
-    staged = after.latest_rollout.staged
+    waiting = await _waiting_servers(ctx, record)
+    later, staged = _owed_conditions(ctx, after, waiting), after.latest_rollout.staged
     new = next((one.document for one in documents if staged and one.digest == staged.steps[0].digest), None)
     hurried = [
         server
-        for server, restart in waiting.items()
-        if _starts_earlier(restart, later.get(server), is_halted=record.is_halted)
-        or (staged and new and _will_replace_window(ctx, staged.policy, new, server, restart))
+        for server, owed in waiting.items()
+        if _starts_earlier(owed, later.get(server), is_halted=record.is_halted)
+        or (staged and new and _will_replace_window(ctx, staged.policy, new, server, owed.period))
     ]
     if hurried:
         servers = wording.listing(sorted(ctx.convergence.targets[server].name for server in hurried))
-        window = "" if record.is_halted else waiting[hurried[0]].conditions.period
+        window = "" if record.is_halted else waiting[hurried[0]].period
         hint = f"let your change wait too, with --window {window!r}; or {_WAIT}" if window else _WAIT
         cause = f"it would hurry {guards.describe(record)}, which {servers} must still start"
         raise deploy_rules.refusal(team.applications, cause, hint)
@@ -230,24 +261,22 @@ def _will_replace_window(
     policy: Policy,
     document: model.Document,
     server: names.ServerId,
-    restart: pending.Restart,
+    period: str,
 ) -> bool:
     """Return whether a staged release will end a server's wait for a window. The controller activates such a release
     later, so the team's own transaction does not show that effect.
     """
-    if not (period := restart.conditions.period):
+    if not period:
         return False
     own = conditions.window_of(ctx, policy, document, ctx.convergence.targets[server].site)
     return conditions.opens_all_windows(policy) or own not in {"", period}
 
 
-def _starts_earlier(before: pending.Restart, after: pending.Restart | None, *, is_halted: bool) -> bool:
-    old = before.conditions
-    is_held = is_halted and not restarts.overrides_halt(old)
+def _starts_earlier(before: _Conditions, after: _Conditions | None, *, is_halted: bool) -> bool:
+    is_held = is_halted and not restarts.overrides_halt(before)
     if after is None:
-        return is_held or bool(old.period)
-    has_other_window = bool(old.period) and after.conditions.period != old.period
-    return has_other_window or (is_held and restarts.overrides_halt(after.conditions))
+        return is_held or bool(before.period)
+    return before.period not in {"", after.period} or (is_held and restarts.overrides_halt(after))
 
 
 def _foreign_error(team: context.Team, record: Record, effect: str) -> errors.NotAllowedError:
