@@ -129,6 +129,7 @@ class Checker:
             references.builtin_job_type_name(catalogue),
         }
         self._expanded = expansion.expand(flat, referring=False)
+        self._type_names = {*catalogue, *model.CORE_TYPES, *self._expanded.by_type}
         self._reported_for_roles: set[Path] = set()
 
     def check(self) -> None:
@@ -193,6 +194,10 @@ class Checker:
         shared = values.SharedState(self._source, self._shared.layout, self._collector)
         for key in section.templates:
             template = self._source.templates[key]
+            if key in self._type_names:  # its roles would count as replicas of that type; see `replica_sets`
+                message = f"the grant of {name} does not allow the template name {key}, which is a role type"
+                path = source.template_path(self._source, key)
+                self._collector.error(grants.RULE, path, message, "rename the template")
             for field, value in msgspec.structs.asdict(template).items():
                 if value is not None and not grants.TEMPLATE_KEYS.get(field):
                     hint = "remove it; an administrator can set it in the role's own definition"

@@ -258,9 +258,10 @@ def test_a_grant_without_an_application_causes_a_warning():
     assert (warning.severity, warning.path) == ("warning", ("grants", "sings"))
 
 
-def test_a_template_does_not_take_the_name_of_a_role_of_the_platform():
-    error = only_error(templates("pg: {type: process}"))
-    assert (error.rule, error.path) == ("S20", (*TEMPLATES, "pg"))
+@pytest.mark.parametrize("name", ["pg", "ic", "job"])
+def test_a_template_does_not_join_the_replicas_of_the_platform_by_its_name(name):
+    error = only_error(templates(f"{name}: {{type: process}}"))
+    assert (error.rule, error.path) == ("S20", (*TEMPLATES, name))
 
 
 def test_extending_an_unused_template_of_the_platform_changes_only_the_application():
