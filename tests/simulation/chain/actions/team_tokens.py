@@ -21,6 +21,8 @@ OVERREACH = {
     "restart": ("restart", "shop-b1a", "--yes"),
 }
 
+BEYOND_GRANT = {"nice": -5, "keys": ["flags/"], "directory": "/"}
+
 
 @registry.at_founding
 def create_team_token(world):
@@ -42,6 +44,19 @@ def overreach(world, what):
             raise BrokenPromiseError(
                 "P15", f"the team's token was accepted for `{' '.join(OVERREACH[what])}`"
             )
+
+
+@registry.action(weight=1, needs=lambda draw: draw.chain.grants, parameter=tuple(BEYOND_GRANT))
+def exceed_grant(world, parameter):
+    """Not even an administrator can apply a document in which the signs exceed their grant."""
+    if world.team_token and teams.declared(world.document):
+        edited = document.edited(
+            world.document,
+            lambda wanted: wanted["templates"]["sign"]["params"].update({parameter: BEYOND_GRANT[parameter]}),
+        )
+        result = world.tiercast("apply", world.write(edited, "overreach.json"), "--yes", "--wait", "none")
+        if result.status == 0:
+            raise BrokenPromiseError("P15", f"the signs were accepted with a forbidden `{parameter}`")
 
 
 @registry.action(weight=0, count=(1,))
