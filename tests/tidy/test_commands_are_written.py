@@ -25,7 +25,8 @@ BENCH = "bench"
 SHARED = {"--server", "--context", "--output", "--help"}
 """Documented once, at the top of the page, where they mean the same everywhere."""
 COMMON_USES = 4
-"""An option that this many commands define identically is described once, at the end of the page."""
+"""An option that this many commands define identically is described at the end of the page, and any other
+option where it first occurs."""
 FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 INLINE = re.compile(r"`([^`\n]+)`")
 CALL = re.compile(r"(?:^\s*|\$ |\$\(|; ?|\.venv/bin/)tiercast ([a-z][^#|;&)`]*)")
@@ -88,20 +89,45 @@ def common_options() -> dict[str, str]:
     return dict(option for option, count in reversed(uses.most_common()) if count >= COMMON_USES)
 
 
-def entry(words: tuple[str, ...], command: click.Command, common: dict[str, str]) -> str:
-    """Of one command: how it is called, what it does, its options."""
-    path, context = " ".join(("tiercast", *words)), _context(command)
-    taken = " ".join(piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]")
+def link_to(words: tuple[str, ...]) -> str:
+    return f"[`{' '.join(words)}`](#tiercast-{'-'.join(words)})"
+
+
+def option_lines(words: tuple[str, ...], command: click.Command, links: dict[str, str]) -> list[str]:
+    """Describe the options that the page has not described yet, and link to the others.
+
+    `links` maps the line of each described option to the link that leads to it, and receives the new options.
+    """
+    lines, linked = [], collections.defaultdict(list)
+    for flag, line in described_options(command):
+        if line in links:
+            linked[links[line]].append(f"`{flag}`")
+        else:
+            links[line] = f"As for {link_to(words)}"
+            lines.append(line)
+    return lines + [f"- {link}: {', '.join(names)}" for link, names in linked.items()]
+
+
+def entry(words: tuple[str, ...], command: click.Command, links: dict[str, str]) -> str:
+    """Return the section of one command. A usage line or an example that only repeats the heading is omitted."""
+    path = " ".join(("tiercast", *words))
     if isinstance(command, click.Group):
         return f"### {path}\n\n{_text(command)}\n"
-    lines = [f"### {path}", "", f"`{f'{path} {taken}'.rstrip()}`", "", _text(command), ""]
-    described = list(described_options(command))
-    lines += [line for flag, line in described if common.get(flag) != line]
-    if linked := [f"`{flag}`" for flag, line in described if common.get(flag) == line]:
-        lines.append(f"- [Common options](#common-options): {', '.join(linked)}")
-    if command.epilog:
-        lines += ["", "```", *(line.strip() for line in command.epilog.splitlines()[2:]), "```"]
-    return "\n".join(lines).rstrip() + "\n"
+    original = next(other for other, one in commands() if one is command)
+    if original != words:
+        return f"### {path}\n\nThis command is an alias of {link_to(original)}.\n"
+    taken = " ".join(
+        piece for piece in command.collect_usage_pieces(_context(command)) if piece != "[OPTIONS]"
+    )
+    examples = [line.strip() for line in (command.epilog or "").splitlines()[2:] if line.strip() != path]
+    parts = (
+        f"### {path}",
+        taken and f"`{path} {taken}`",
+        _text(command),
+        "\n".join(option_lines(words, command, links)),
+        "\n".join(("```", *examples, "```")) if examples else "",
+    )
+    return "\n\n".join(part for part in parts if part) + "\n"
 
 
 _SHARED_HELP = {
@@ -118,11 +144,12 @@ def _text(command: click.Command) -> str:
 
 def render_commands() -> str:
     reported, common = "", common_options()
+    links = dict.fromkeys(common.values(), "[Common options](#common-options)")
     for section in main.SECTIONS:
         names = [
             name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH
         ]
-        own = [entry(words, command, common) for words, command in commands() if words[0] in names]
+        own = [entry(words, command, links) for words, command in commands() if words[0] in names]
         reported += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
     heading = "\n## Common options\n\nA command accepts these options if its entry lists them.\n\n"
     return reported + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
