@@ -3,6 +3,7 @@
 After an intended change of fields, run `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_document_page.py`.
 """
 
+import collections
 import datetime as dt
 import json
 import os
@@ -42,7 +43,10 @@ FLAT = {
     "SourceTemplate": "Template",
     "SourceServer": "Server",
     "SiteServer": "Server",
+    "ApplicationRollout": "Rollout",
 }
+"""The table of each of these parts links to the flat part, and omits its fields unless they are in `REDEFINED`."""
+REDEFINED = {("SiteServer", "interfaces"), ("ApplicationRollout", "window")}
 IN_STEPS = "The same, as a migration"
 LONG = re.compile(r"<(\d+) bytes>")
 CATALOGUE = role_types.load()
@@ -153,18 +157,17 @@ def table(name: str) -> str:
     made = schema.json_schema(CATALOGUE)["$defs"]
     kind = CATALOGUE.get(names.RoleTypeName(name))
     part = made[kind.params.__name__ if kind else name]
-    rows = [
-        f"### {name}\n",
-        part["description"] + "\n",
-        "| Field | Value | Description |",
-        "| --- | --- | --- |",
-    ]
     inherited = made.get(FLAT.get(name), {}).get("properties", {})
+    fields_by_text = collections.defaultdict(list)  # fields with the same value and description share a row
     for field, reported in part["properties"].items():
-        if field in inherited and (name, field) != ("SiteServer", "interfaces"):
-            continue
-        needed = "" if field in part.get("required", ()) else _default(reported)
-        rows.append(f"| `{field}` | {_value(reported)}{needed} | {reported['description']} |")
+        if field not in inherited or (name, field) in REDEFINED:
+            needed = "" if field in part.get("required", ()) else _default(reported)
+            fields_by_text[f"{_value(reported)}{needed} | {reported['description']}"].append(f"`{field}`")
+    description = part["description"]
+    if flat := FLAT.get(name):
+        description += f" It also has the fields of [{flat}](document-fields.md#{flat.lower()})."
+    rows = [f"### {name}\n", description + "\n", "| Field | Value | Description |", "| --- | --- | --- |"]
+    rows += [f"| {', '.join(fields)} | {text} |" for text, fields in fields_by_text.items()]
     return "\n" + "\n".join(rows) + "\n"
 
 
