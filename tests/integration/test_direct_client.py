@@ -27,7 +27,7 @@ from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.trust import tls
 from tests.support import conditions, direct_world, store_history
-from tiercast import aio, direct, direct_connection, watches
+from tiercast import aio, direct, direct_connection, direct_loop, direct_requests, watches
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S
@@ -192,6 +192,29 @@ def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, mon
         session.data_received = lambda _data: None
     client.put("a", "1")
     assert "kv.txn" in system.https_verbs
+
+
+@pytest.mark.parametrize("timeout_s", [0.05, 0.3], ids=["timer at once", "late timer"])
+def test_an_asyncio_call_times_out_while_other_calls_come_and_go(system, monkeypatch, timeout_s):
+    monkeypatch.setattr(direct_connection, "CHECK_S", 0.05)
+    monkeypatch.setattr(direct_loop, "TIMER_S", 0.1)
+    client = aio.Client(system.client(path="any"))
+
+    async def wait_for_silent_key():
+        api = client._api
+        connection = await api.channel.connection(api.runtime, WITHIN_S)
+        exchange = connection.start(direct_requests.stream("silent", 10**6, prefix=False))
+        started = asyncio.get_running_loop().time()
+        waiting = asyncio.ensure_future(connection.receive(exchange, timeout_s))
+        async with asyncio.timeout(WITHIN_S):
+            while not waiting.done():
+                await client.get("a")
+        assert isinstance(waiting.exception(), TimeoutError)
+        assert asyncio.get_running_loop().time() - started >= timeout_s
+        assert (connection.failure, connection._deadlines) == ("", {})
+        connection.finish(exchange)
+
+    asyncio.run(wait_for_silent_key())
 
 
 @on_both_stores
