@@ -337,7 +337,7 @@ class LeaderState:
         ready = [b for b in self._barriers if b.round <= self._confirmed]
         self._barriers = [b for b in self._barriers if b.round > self._confirmed]
         outputs: list[messages.Output] = [messages.ReadReady(b.ticket, commit) for b in ready]
-        if ready and self._barriers:
+        if self._barriers and self._round == self._confirmed:
             outputs += self.heartbeat(commit)
         return outputs
 

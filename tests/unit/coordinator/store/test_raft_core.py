@@ -321,3 +321,19 @@ def test_proposals_are_rejected_while_no_majority_has_disk_space() -> None:
     assert not first.is_quorum_disk_full(9.1)
     first.handle(messages.DiskSpaceChanged(full=True), 9.1)
     assert first.is_quorum_disk_full(9.1)
+
+
+def test_a_read_after_the_check_of_a_suspected_loss_does_not_wait_for_the_next_heartbeat() -> None:
+    made = leader(1)
+    last = made.log.last.index
+    for other in (TWO, THREE):
+        got(made, other, messages.AppendResponse(made.term, success=True, index=last, round=0), 9.0)
+    for _ in range(2):
+        got(made, TWO, messages.AppendResponse(made.term, success=False, index=0, round=0), 9.0)
+    assert made.lead is not None
+    assert made.lead.others[TWO].denied == 1
+    got(made, TWO, messages.AppendResponse(made.term, success=True, index=last, round=1), 9.0)
+    requests = sent(made.handle(messages.Read(7), 9.0))
+    assert [(to, message.round) for to, message in requests] == [(TWO, 2), (THREE, 2)]
+    confirmation = messages.AppendResponse(made.term, success=True, index=last, round=2)
+    assert messages.ReadReady(7, last) in got(made, THREE, confirmation, 9.0)
