@@ -438,7 +438,9 @@ class Member:
         return self._disk.submit(act)
 
     def _set_timer(self) -> None:
-        due = min(self.core.deadline, self.machine.deadline, self._notes.at, self.room.at)
+        due = self.core.deadline
+        if not self._writing:  # the other work waits for the disk, so its timer would fire again and again
+            due = min(due, self.machine.deadline, self._notes.at, self.room.at)
         if self._timer is not None:
             if due >= self._timer_due:  # a timer that fires too early costs less than moving it each time
                 return
