@@ -202,8 +202,9 @@ class Replicated(Protocol):
 
     def submit(self, txn: commands.Txn, on_finished: Callable[[TxnResult | None], None]) -> None:
         """Make one attempt to commit a transaction that is within the store's limits. `on_finished` is called once,
-        perhaps at once, and must not raise. It gets None if this member is not the leader, if the transaction is
-        rejected, or if the outcome is unknown. Such a transaction is never applied after a later one.
+        perhaps at once, and must not raise. If the transaction has had no effect, for example because this member is
+        not the leader, the result has the revision 0. If the outcome is unknown, the result is None, and the
+        transaction is never applied after a later one.
         """
         ...
 

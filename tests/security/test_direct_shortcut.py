@@ -5,7 +5,7 @@ import itertools
 import msgspec
 import pytest
 
-from coordinator import limits
+from coordinator import errors, limits
 from coordinator.api.direct import leader
 from coordinator.apitypes import base, frames, kv, people
 from coordinator.config import model
@@ -97,8 +97,8 @@ def test_the_shortcut_gives_the_results_of_the_ordinary_handler(system, value):
         ("viewer", "", (), ""),
         ("operator", "", (), ""),
         ("administrator", people_world.BRANCH, (), ""),
-        ("operator", "", ("kv:/app/:rw",), ""),
-        ("operator", "", ("kv:/app/:r",), ""),
+        ("operator", "", ("kv:/kv/app/:rw",), ""),
+        ("operator", "", ("kv:/kv/app/:r",), ""),
         ("operator", "", ("cfg",), ""),
         ("operator", "", (), "north"),
     ],
@@ -207,6 +207,20 @@ def test_the_rate_limit_of_a_token_applies(system):
         "busy",
         "busy",
     ]
+
+
+@pytest.mark.parametrize("reason", ["new session", "no rights", "not the Raft leader"])
+def test_a_request_that_the_shortcut_declines_counts_once_against_the_rate_limit(system, monkeypatch, reason):
+    token = system.new_token("eve", scopes=("kv:/kv/app/:rw",))
+    writer = Writer(system, token) if reason == "new session" else started(system, token)
+    if reason == "not the Raft leader":
+        reject = errors.NoQuorumError("not the leader")
+        monkeypatch.setattr(
+            system.world.store._member, "submit", lambda submission: submission.reject(reject)
+        )
+    system.mic.ctx.kv.rates, system.mic.ctx.kv.pace = rate_limit.Buckets(), rate_limit.RateLimit(2, 1000.0)
+    key, code = ("other/x", "not_allowed") if reason == "no rights" else ("app/x", "")
+    assert [writer.put(key).code, writer.get(key).code, writer.get(key).code] == [code, code, "busy"]
 
 
 def test_a_put_waits_for_an_exclusive_write(system):

@@ -26,7 +26,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.runtime.roles import direct_listener
 from coordinator.trust import authority, certificates, tls
 from tests.contracts import backends
-from tests.support import builders, mic_world, people_world
+from tests.support import builders, mic_world, people_world, store_group
 
 HOST = "127.0.0.1"
 WITHIN_S = 15.0
@@ -88,6 +88,19 @@ class System:
         """Replace the in-memory store with one member of the built-in store."""
         async with backends.raft_store(self.ca.with_name("store")) as self.world.store:
             yield
+
+    @contextlib.asynccontextmanager
+    async def use_group(self) -> AsyncIterator[None]:
+        """Replace the in-memory store with the Raft leader of three members."""
+        self.group = store_group.Group(self.ca.with_name("store"))
+        await self.group.make()
+        try:
+            await self.group.open()
+            await self.group.risen()
+            self.world.store = self.group.stores[await self.group.leader()]
+            yield
+        finally:
+            await self.group.close()
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[None]:
@@ -187,10 +200,11 @@ class Peer:
 
 
 @contextlib.contextmanager
-def running(folder: pathlib.Path, *, built_in: bool = False) -> Iterator[System]:
+def running(folder: pathlib.Path, *, built_in: bool = False, group: bool = False) -> Iterator[System]:
     with anyio.from_thread.start_blocking_portal() as portal, contextlib.ExitStack() as stack:
         system = System(portal, folder)
-        if built_in:
-            stack.enter_context(portal.wrap_async_context_manager(system.use_built_in_store()))
+        if built_in or group:
+            store = system.use_group() if group else system.use_built_in_store()
+            stack.enter_context(portal.wrap_async_context_manager(store))
         with portal.wrap_async_context_manager(system.run()), system.cleanups:
             yield system

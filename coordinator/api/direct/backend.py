@@ -37,8 +37,13 @@ class Shortcut(Protocol):
     def get(self, body: bytes) -> bytes | None:
         """Return the body of the response, or None to decline."""
 
-    def start_put(self, body: bytes, on_finished: Callable[[int], None]) -> bool:
-        """Start a put, or return False to decline. `on_finished` later gets the put's revision, or 0 to decline."""
+    def start_put(self, body: bytes, on_finished: Callable[[int | None], None]) -> bool:
+        """Start a put, or return False to decline. `on_finished` later gets the put's revision, 0 if the put has had no
+        effect, or None if that is unknown.
+        """
+
+    def refund(self) -> None:
+        """Take back the charge to the rate limit for a started put, before the ordinary handler charges it again."""
 
 
 class Backend(Protocol):

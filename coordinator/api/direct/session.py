@@ -231,7 +231,7 @@ class Session(asyncio.Protocol):
         self._send_result(request, body)
         return True
 
-    def _finish_put(self, request: frames.Request, revision: int) -> None:
+    def _finish_put(self, request: frames.Request, revision: int | None) -> None:
         """Respond to a put that has taken the shortcut. The store calls this method, and must not see an exception."""
         del self.calls[request.number]
         try:
@@ -239,7 +239,9 @@ class Session(asyncio.Protocol):
                 self._let_watchers_go_first()
                 self._send_result(request, _encode_json(kv.Done(revision=revision, responses=_PUT_RESPONSES)))
             else:
-                self._start_call(request)
+                assert self._shortcut is not None
+                self._shortcut.refund()
+                self._start_call(request, is_doubtful=revision is None)
         except Exception:  # noqa: BLE001 as above
             _LOG.crashed("request failed", verb=request.verb)
             self._loop.call_soon(self._transport.abort)
@@ -254,18 +256,19 @@ class Session(asyncio.Protocol):
         self._active_at = self._loop.time()
         self._backend.count(request.verb, "")
 
-    def _start_call(self, request: frames.Request) -> None:
+    def _start_call(self, request: frames.Request, *, is_doubtful: bool = False) -> None:
+        """Pass a request to the ordinary handler. `is_doubtful` says that the shortcut may already have executed it."""
         self._call_bytes += len(request.body)
-        self.calls[request.number] = self._loop.create_task(self._run_call(request))
+        self.calls[request.number] = self._loop.create_task(self._run_call(request, is_doubtful=is_doubtful))
 
-    async def _run_call(self, request: frames.Request) -> None:
+    async def _run_call(self, request: frames.Request, *, is_doubtful: bool) -> None:
         try:
-            await self._respond(request)
+            await self._respond(request, is_doubtful=is_doubtful)
         finally:
             del self.calls[request.number]
             self._call_bytes -= len(request.body)
 
-    async def _respond(self, request: frames.Request) -> None:
+    async def _respond(self, request: frames.Request, *, is_doubtful: bool = False) -> None:
         number, call = request.number, self.call(request.body, request.request_id)
         await self._outgoing.take_turn()
         if self.is_closed:
@@ -287,7 +290,7 @@ class Session(asyncio.Protocol):
                     body = await self._read_again(request.verb, call, size_bytes)
                 response = frames.Response(number, "", body)
         except errors.TiercastError as error:
-            response = _error_response(number, error)
+            response = _error_response(number, _to_unknown_outcome(error) if is_doubtful else error)
         except Exception:  # noqa: BLE001 one bad request must not end the coordinator
             _LOG.crashed("request failed", verb=request.verb)
             text = "the coordinator had an internal error while handling this request"
@@ -370,6 +373,14 @@ def _to_repeated_call(verb: str, call: base.Call, body: bytes) -> base.Call:
         poll = msgspec.structs.replace(poll, revision=first)
         return msgspec.structs.replace(call, body=msgspec.json.encode(poll))
     return call
+
+
+def _to_unknown_outcome(error: errors.TiercastError) -> errors.UnknownOutcomeError:
+    """Return the error for a failed repetition of a put, which says nothing about the first attempt."""
+    return errors.UnknownOutcomeError(
+        f"the store did not confirm whether the put was committed, and a second attempt failed: {error.message}",
+        hint="read the key to see whether it was written, or repeat the request with the same request ID",
+    )
 
 
 def _encode(result: msgspec.Struct) -> bytes:

@@ -165,11 +165,11 @@ class Keyspace:
             finally:
                 self._slots.release()
 
-    def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int], None]) -> bool:
+    def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int | None], None]) -> bool:
         """Submit the next put of a client's session to the local member of the store, if that needs no wait.
-        `on_finished` later gets the put's revision, or 0 if the put has not certainly succeeded.
+        `on_finished` later gets the put's revision, 0 if the put has had no effect, or None if that is unknown.
 
-        After a 0, the result False or an error, the caller must pass the same put and request to `commit`.
+        Unless the put has succeeded, the caller must pass the same put and request to `commit`.
         """
         replica, now = self.replica, self._clock.monotonic()
         if replica is None or self._started_puts >= LOCAL_WRITES or self._turn.locked():
@@ -195,7 +195,7 @@ class Keyspace:
                 reservation.revision = revision
                 self.usage.release(reservation)
             self._lock.leave()
-            on_finished(revision)
+            on_finished(None if result is None else revision)
 
         digest = hashlib.sha256(digests.transaction(commands.Txn((), (put,)))).digest()
         conditions = self._leadership.guard, commands.Compare(key, _CREATE, _EQUAL, 0)

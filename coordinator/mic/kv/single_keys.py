@@ -45,7 +45,8 @@ class Shortcut:
         assert ctx.kv is not None, "the leader always has a keyspace"
         assert ctx.leadership is not None
         self._ctx, self._space, self._leadership, self._replica = ctx, ctx.kv, ctx.leadership, replica
-        self._token, self._token_key = token, accounts.token_key(tokens.public_id(token) or "")
+        self._token, self._token_id = token, tokens.public_id(token) or ""
+        self._token_key = accounts.token_key(self._token_id)
         self._clock = ctx.clock
         self.watches: Sized = ctx.kv.ceilings.watches.by_account
         self._record: port.KeyValue | None = None
@@ -64,28 +65,42 @@ class Shortcut:
             servers = self._space.server_keys
             if servers.reporters and servers.reporter(key):
                 return None
-            if (account := self._admit()) is None or not account.may_get:
+            if (account := self._authenticate()) is None or not account.may_get:
                 return None
             account.rights.check_read(key)
             self._leadership.check_term()
         except _DECLINED:
             return None
+        if not self._admit():
+            return None
         items = () if item is None else (key_access.to_api_item(item),)
         return msgspec.json.encode(kv_types.Ranged(revision=self._replica.revision, items=items))
 
-    def start_put(self, body: bytes, on_finished: Callable[[int], None]) -> bool:
-        """Start a put, or return False to decline. `on_finished` later gets the put's revision, or 0 to decline."""
+    def start_put(self, body: bytes, on_finished: Callable[[int | None], None]) -> bool:
+        """Start a put, or return False to decline. `Keyspace.start_put` describes `on_finished`."""
         try:
             request = _decode_put(body)
             if request.lease and self._replica.local(keys.kv_lease(request.lease)) is None:
                 return False
-            if (account := self._admit()) is None or not account.may_put:
+            if (account := self._authenticate()) is None or not account.may_put:
                 return False
             put = commands.Put(key_access.full_key(request.key), request.value, request.lease)
             account.rights.check_write(put.key)
-            return self._space.start_put(put, f"{account.name}\0{request.request}", on_finished)
         except _DECLINED:
             return False
+        if not self._admit():
+            return False
+        try:
+            is_started = self._space.start_put(put, f"{account.name}\0{request.request}", on_finished)
+        except errors.TiercastError:
+            is_started = False
+        if not is_started:
+            self.refund()
+        return is_started
+
+    def refund(self) -> None:
+        """Take back the charge to the rate limit for a put that the ordinary handler will charge again."""
+        self._space.rates.spend(self._token_id, self._space.pace, -1.0, self._clock.monotonic())
 
     def identify(self) -> object:
         """Return what `Leader.identify` would return, or None to decline."""
@@ -98,16 +113,11 @@ class Shortcut:
             return None
         return account.person, self._master
 
-    def _admit(self) -> _Account | None:
-        """Return the token's account and charge its rate limit, or return None to decline."""
-        account, space = self._authenticate(), self._space
-        if account is None or not self._ctx.is_writable or not self._leadership.left_s:
-            return None
-        return (
-            account
-            if space.rates.try_acquire(account.person.token, space.pace, self._clock.monotonic())
-            else None
-        )
+    def _admit(self) -> bool:
+        """Charge the token's rate limit, or return False to decline."""
+        if not self._ctx.is_writable or not self._leadership.left_s:
+            return False
+        return self._space.rates.try_acquire(self._token_id, self._space.pace, self._clock.monotonic())
 
     def _authenticate(self) -> _Account | None:
         record, master = self._replica.local(self._token_key), self._ctx.master_domain

@@ -19,6 +19,7 @@ from coordinator.store import mvcc, port
 from coordinator.store.backends.raft import log, messages
 
 RECENT: Final = 256  # results kept for late requests; as many entries as arrive within a round trip
+_NOT_APPLIED: Final = port.TxnResult(False, 0)
 
 
 class Proposal(msgspec.Struct, frozen=True, eq=False):
@@ -34,21 +35,22 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
 
 
 class Submission(msgspec.Struct, eq=False):
-    """A transaction whose caller has a callback instead of futures, and needs no reason for a failure."""
+    """A transaction whose caller has a callback instead of futures. `port.Replicated.submit` describes the results."""
 
     data: bytes
     on_finished: Callable[[port.TxnResult | None], None] | None
 
-    def reject(self, _error: BaseException) -> None:
+    def reject(self, error: BaseException) -> None:
         on_finished, self.on_finished = self.on_finished, None
         if on_finished is not None:
-            on_finished(None)
+            is_unknown = isinstance(error, OutcomeUnknownError | errors.UnknownOutcomeError)
+            on_finished(None if is_unknown else _NOT_APPLIED)
 
     def finish(self, result: mvcc.Result) -> None:
         on_finished, self.on_finished = self.on_finished, None
         if on_finished is not None:
             answer = result.answer if isinstance(result, mvcc.Applied) else None
-            on_finished(answer if isinstance(answer, port.TxnResult) else None)
+            on_finished(answer if isinstance(answer, port.TxnResult) else _NOT_APPLIED)
 
 
 Queued = Proposal | Submission

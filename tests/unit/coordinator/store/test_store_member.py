@@ -1,16 +1,19 @@
 """Tests a running member whose disk fails, fills up or is locked by another process."""
 
 import asyncio  # noqa: TID251 the backends are asyncio's
+import contextlib
 import pathlib
+import threading
+from collections.abc import Iterator
 
 import pytest
 
 from coordinator import errors, names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends import raft
-from coordinator.store.backends.raft import member, pending
+from coordinator.store.backends.raft import log, machine, member, pending
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
-from tests.support import store_disk, store_writer
+from tests.support import conditions, store_disk, store_writer
 
 pytestmark = pytest.mark.anyio
 CLUSTER = names.ClusterId("c1")
@@ -249,4 +252,65 @@ async def test_a_submission_is_finished_once_and_only_after_its_sync() -> None:
     running.member.submit(pending.Submission(put(6), results.append))
     disk.failing_sync = False
     await running.member.close()
-    assert [result and result.revision for result in results] == [2, None, None]
+    assert [result and result.revision for result in results] == [2, None, 0]
+
+
+@contextlib.contextmanager
+def blocked_sync(running: Running) -> Iterator[None]:
+    released, sync = threading.Event(), running.member.opened.writer.sync
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(running.member.opened.writer, "sync", lambda: released.wait() and sync())
+        try:
+            yield
+        finally:
+            released.set()
+
+
+async def test_a_prepared_effect_is_invisible_until_its_entry_is_durable() -> None:
+    running, results = Running(store_disk.FakeFiles()), []
+    await running.commit(1)
+    await conditions.eventually(lambda: running.member.state.level == commands.LEVEL)
+    replica = running.member.machine.replica
+    before, watch = replica.state, replica.open_watch(b"/k", 2)
+    with blocked_sync(running):
+        running.member.submit(pending.Submission(put(2), results.append))
+        await conditions.eventually(lambda: running.member.machine._prepared)
+        prepared = running.member.machine._prepared.after
+        assert await running.member.barrier()
+        assert (replica.state is before, before.keys.get(b"/k").value) == (True, b"1")
+        assert (results, watch.revision, replica.hub.history.keys_at(2)) == ([], 1, None)
+    assert [event.item.value for event in (await watch.next()).events] == [b"2"]
+    assert (replica.state is prepared, [result.revision for result in results]) == (True, [2])
+    await running.member.close()
+
+
+@pytest.mark.parametrize("replacement", ["command", "no-op", "snapshot"])
+async def test_a_prepared_effect_is_dropped_if_its_entry_is_replaced(replacement: str) -> None:
+    disk, source = store_disk.FakeFiles(), store_disk.SeededRandom(1)
+    recovery.create_member(disk, journal.Identity(CLUSTER, "m", ("m", "n", "o")), source)
+    applier = machine.StateMachine(recovery.open_member(disk, CLUSTER, source), store_writer.RealClock())
+    lost = commands.encode(commands.Txn(success=(commands.put(b"/lost", b""),)))
+    applier.prepare(log.Entry(1, 1, log.COMMAND, lost))
+    assert applier._prepared is not None
+    if replacement == "no-op":
+        applier.commit([log.Entry(1, 2, log.NOOP, b"")])
+    elif replacement == "snapshot":
+        applier.replace(log.Position(1, 2), mvcc.State())
+    applier.commit([log.Entry(applier.applied + 1, 2, log.COMMAND, put(1))])
+    state = applier.replica.state
+    assert ([key for key, _item in state.keys.pairs()], state.revision, applier._prepared) == (
+        [b"/k"],
+        1,
+        None,
+    )
+
+
+async def test_a_lease_that_is_due_during_a_slow_sync_causes_no_busy_loop() -> None:
+    running = Running(store_disk.FakeFiles())
+    await running.commit(1)
+    await (await running.member.propose(commands.encode(commands.LeaseGrant(0.2)))).result
+    with blocked_sync(running):
+        await running.member.propose(put(2))
+        await conditions.eventually(lambda: running.member._timer is None, "the timer rests", within_s=15)
+    await conditions.eventually(lambda: not running.member.state.leases)
+    await running.member.close()

@@ -1,0 +1,154 @@
+"""Puts that take the shortcut have at most one effect and a truthful result while the Raft leader changes or fails."""
+
+import concurrent.futures
+
+import anyio
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, frames
+from coordinator.mic.keyspace import transactions
+from coordinator.mic.state import keys
+from coordinator.store import commands
+from coordinator.store.backends.raft import client_calls, core, messages
+from tests.support import conditions, direct_world
+
+pytestmark = pytest.mark.integration
+WRITERS = 4
+
+
+@pytest.fixture
+def system(tmp_path, monkeypatch):
+    """A coordinator beside the Raft leader of three members. `outcomes` lists the results of the shortcut's puts."""
+    with direct_world.running(tmp_path, group=True) as running:
+        store, running.outcomes = running.world.store, []
+        submit = store.submit
+
+        def record(txn, on_finished):
+            submit(txn, lambda result: (running.outcomes.append(result), on_finished(result)))
+
+        monkeypatch.setattr(store, "submit", record)
+        yield running
+        assert running.group.stops == []
+
+
+def others(system):
+    return [name for name in system.group.members if name != system.world.store.member]
+
+
+def stored(system, key):
+    return system.portal.call(system.world.store.get, keys.KV + key.encode())
+
+
+def move_leader(system, successor):
+    async def has_moved():
+        leader = await system.group.leader()
+        system.group.stores[leader]._member.transfer_leadership(successor)
+        return leader == successor
+
+    system.portal.call(conditions.eventually, has_moved)
+
+
+def check_writes_proceed(system):
+    async def write_exclusively():
+        with anyio.fail_after(direct_world.WITHIN_S):
+            async with system.mic.ctx.kv.exclusive() as commit:
+                return await commit(transactions.Branches(success=(commands.put(keys.KV + b"last", b""),)))
+
+    assert system.portal.call(write_exclusively).succeeded
+    space = system.mic.ctx.kv
+    assert (space._started_puts, sum(one.running for one in space.records._sessions.values())) == (0, 0)
+    move_leader(system, system.world.store.member)
+    client = system.client()
+    system.outcomes.clear()
+    assert [client.put("last", "") for _ in range(3)][-1] == stored(system, "last").mod_revision
+    assert system.outcomes[-1].succeeded
+
+
+def put_frame(number):
+    body = frames.PutBody(b"a", b"%d" % number, 0, f"session:{0:032x}:{number}", "base64")
+    return frames.Request(number, base.Verb.KV_PUT, msgspec.json.encode(body))
+
+
+def start_unconfirmed_put(system, patch, *, is_replicated):
+    """Submit the second put of a session, while the leader receives nothing. Return the put's connection."""
+    peer, store = system.peer(), system.world.store
+    peer.send(put_frame(1))
+    assert peer.receive().code == ""
+    links, route = store._links
+    send, on_frame, last_index = links.send, route.on_frame, store._member.core.log.last_index
+    cut = []
+
+    def send_until_put(to, frame):
+        if isinstance(frame, messages.AppendEntries) and any(b"/kv/a" in one.data for one in frame.entries):
+            cut.append(frame.entries[-1].index > last_index)
+            if is_replicated:
+                send(to, frame)
+        if not any(cut):
+            send(to, frame)
+
+    patch.setattr(links, "send", send_until_put)
+    patch.setattr(route, "on_frame", lambda *received: any(cut) or on_frame(*received))
+    peer.send(put_frame(2))
+    conditions.until(lambda: system.outcomes, "the leader steps down")
+    assert system.outcomes == [None]
+    return peer
+
+
+@pytest.mark.parametrize("is_replicated", [True, False])
+def test_a_put_has_one_effect_if_its_leader_is_cut_off_and_returns(system, monkeypatch, is_replicated):
+    monkeypatch.setattr(client_calls, "QUORUM_S", direct_world.WITHIN_S)
+    with monkeypatch.context() as patch:
+        peer = start_unconfirmed_put(system, patch, is_replicated=is_replicated)
+        successors = [system.group.stores[name]._member.core for name in others(system)]
+        conditions.until(lambda: any(one.lead for one in successors), "a new leader")
+    done = msgspec.json.decode(peer.receive().body)
+    assert (done.get("repeated", False), done["revision"]) == (
+        is_replicated,
+        stored(system, "a").mod_revision,
+    )
+    assert stored(system, "a").version == 2
+    check_writes_proceed(system)
+
+
+def test_a_put_that_may_have_been_committed_never_gets_a_definite_error(system, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(client_calls, "QUORUM_S", core.HEARTBEAT_S)
+        code = start_unconfirmed_put(system, patch, is_replicated=True).receive().code
+    system.portal.call(system.group.leader)
+    assert (code, stored(system, "a").value) == ("unknown_outcome", b"2")
+    check_writes_proceed(system)
+
+
+def test_every_put_has_one_effect_while_the_leader_moves_and_stops(system):
+    client, revisions, is_finished = system.client(), [[] for _ in range(WRITERS)], []
+
+    def write(number):
+        while not is_finished:
+            revisions[number].append(client.put(str(number), "v"))
+
+    def wait_for_puts():
+        before = [len(one) for one in revisions]
+        conditions.until(
+            lambda: all(len(one) > count + 3 for one, count in zip(revisions, before, strict=True)),
+            "further puts",
+            pause_s=0.01,
+        )
+
+    own, (first, second) = system.world.store.member, others(system)
+    with concurrent.futures.ThreadPoolExecutor(WRITERS) as threads:
+        writers = [threads.submit(write, number) for number in range(WRITERS)]
+        try:
+            for successor in (own, first, own, second):
+                move_leader(system, successor)
+                wait_for_puts()
+            system.portal.call(system.group.close, second)
+            wait_for_puts()
+        finally:
+            is_finished.append(True)
+    for number, writer in enumerate(writers):
+        writer.result()
+        item = stored(system, str(number))
+        assert (item.version, item.mod_revision) == (len(revisions[number]), revisions[number][-1])
+    assert {bool(result and result.succeeded) for result in system.outcomes} == {True, False}
+    check_writes_proceed(system)
