@@ -2,6 +2,9 @@
 
 The format is defined only by the structs; this module adds no rules. `faults(value, kind)` yields nothing if and
 only if `msgspec.convert(value, kind)` succeeds. `faults` is lazy, so a caller can stop early.
+
+A second definition of the format in pydantic could report errors too, but the two definitions would have to be kept
+in sync. Importing pydantic would also slow down every command that reads a document.
 """
 
 import contextlib
