@@ -3,6 +3,8 @@
 The responses are kept only in memory. A server that has not responded never counts as prepared, and a server
 whose relay cannot store the revision is reported as blocked. In the view of a track, only the roles and the downloads
 of the track's applications count, because the prepared revision also carries the releases of the others.
+
+The relays are asked too, because a server cannot get the prepared revision unless its relay has it.
 """
 
 from collections.abc import Mapping

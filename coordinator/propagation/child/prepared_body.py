@@ -5,6 +5,9 @@ This module never changes the accepted version. When the revision is activated l
 server, so only one small object has to be sent. The document is reported as `held` only after it has been validated
 and stored.
 
+A full disk is not fatal here, because nothing runs the revision yet. Any other failed write ends the process as
+usual.
+
 Invariants:
 
 - Only the revisions of the newest target are pulled.

@@ -8,6 +8,9 @@ two settings, a delta would silently stop saving space for documents above 2 MiB
 If compression saves nothing, the plain document is sent, because it is cheaper to read. Between processes on one
 machine, the plain document is sent unless compression at least halves its size.
 
+Within one machine, decompressing takes longer than copying. Over a network, compression is faster even at 25 Gbit/s,
+because all children share the parent's link but decompress in parallel.
+
 Invariants:
 
 - An `Assembly` that receives every chunk of `encode(body, base)` returns `body` or raises `errors.ProtocolError`.
