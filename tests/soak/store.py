@@ -1,4 +1,8 @@
-"""Members of the store as processes that are killed, frozen, parted, slowed and broken while clients write and read."""
+"""Members of the store as processes that are killed, frozen, parted, slowed and broken while clients write and read.
+
+ext4 reports success for some syncs that race with its shutdown, so the suite `store-power` stops all programs before
+it cuts the power.
+"""
 
 import asyncio  # noqa: TID251 the store is asyncio's
 import os
