@@ -2,7 +2,7 @@
 
 The tests use generated histories, and scripted cases for leases. Each request goes to etcd's own client (in a separate
 process, see `tests/support/etcd_reference.py`), to `mvcc` and to the backend. Results, revisions, versions and errors
-must be the same. docs/design/store.md lists the intended differences.
+must be the same. `coordinator.store` lists the intended differences.
 """
 
 import base64

@@ -2,6 +2,10 @@
 
 A client that supports HTTP/2 offers `h2` in ALPN (RFC 7301). Any other client offers `http/1.1`, or no protocol at
 all.
+
+A proxy such as Traefik offers both versions, and sends gRPC and JSON requests over the same connection. The port
+therefore uses HTTP/2 with every client that offers it, and chooses between gRPC and JSON by the content type of each
+request.
 """
 
 from typing import Final

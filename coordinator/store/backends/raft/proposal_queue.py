@@ -1,6 +1,9 @@
 """Implements a bounded queue of commands for the Raft log. The queue releases the commands in batches, each of
 which is written with one disk sync.
 
+Each command is still its own log entry, with its own revision and its own check of the term. Combining several
+commands in one entry would save a little CPU time, but released versions could not read such an entry.
+
 Invariant: commands leave the queue in the order in which they arrived.
 """
 
