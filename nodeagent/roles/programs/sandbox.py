@@ -1,6 +1,9 @@
 """Resolves a program's `sandbox` parameter for this server, and checks that the server can provide it.
 
 A setting is either enforced as written or rejected with `sandbox_unavailable`.
+
+A private `/tmp` is a folder of the worker process rather than of the machine's `/tmp`, where a cleaner could delete
+it and another user could take its name.
 """
 
 import os

@@ -6,6 +6,8 @@ roles. `default` also governs everything that is not a role, such as the parents
 - A new application starts from the revision of the application that has run its roles so far.
 - An application that the target no longer lists follows the instructions for `default`, until `default` can take over
   its roles without a restart.
+
+Each role's application is stored too, because the running revision may be older than the application.
 """
 
 from collections.abc import Callable, Iterable
