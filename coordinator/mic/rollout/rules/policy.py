@@ -167,9 +167,8 @@ def resolve(
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
     stages = _resolve_stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
     is_gradual = bool(stages.value or window.value)
-    has_lost_stages = situation.is_pin_or_rotation and stages.origin is PolicyValueSource.KIND
     keep, keep_per = (
-        _resolve_keep(given, is_gradual=is_gradual or has_lost_stages),
+        _resolve_keep(given, is_gradual=is_gradual),
         _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2),
     )
     stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
@@ -315,7 +314,9 @@ def _resolve_keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
     options = given.options
     if options.keep is not None:
         return _Setting(options.keep, PolicyValueSource.OPTION)
-    asks_for_turns = is_gradual or options.urgent or bool(options.keep_per)
+    asks_for_turns = (
+        is_gradual or options.urgent or bool(options.keep_per) or given.situation.is_pin_or_rotation
+    )
     if options.at_once and not asks_for_turns:
         return _Setting(0, PolicyValueSource.OPTION)
     if given.kind in UNDOS and given.situation.undone.replicas:
