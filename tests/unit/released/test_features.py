@@ -5,7 +5,7 @@ import re
 import pytest
 
 from coordinator import features, program
-from coordinator.config import model, receivers
+from coordinator.config import grants, model, receivers
 from coordinator.propagation.protocol import messages
 from tests.released import formats, registry, releases, type_lines
 
@@ -42,6 +42,7 @@ def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release)
         for field in part.__struct_fields__
         if not part.__name__.startswith("_")
         and part.__module__ != receivers.__name__  # stored in a label; see `features.NOTIFICATIONS`
+        and part.__module__ != grants.__name__  # only in the source, which no server receives
         and field not in known.get(part.__name__, {}).get("properties", ())
         and field not in dict(features.newer_features("key", part.__name__, protocol_of(release)))
     ]
