@@ -41,8 +41,8 @@ def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release)
         for part in model.Struct.__subclasses__()
         for field in part.__struct_fields__
         if not part.__name__.startswith("_")
-        and part.__module__ != receivers.__name__  # stored in a label; see `features.NOTIFICATIONS`
-        and part.__module__ != grants.__name__  # only in the source, which no server receives
+        # Receivers are stored in a label (see `features.NOTIFICATIONS`), and grants exist only in the source.
+        and part.__module__ not in {receivers.__name__, grants.__name__}
         and field not in known.get(part.__name__, {}).get("properties", ())
         and field not in dict(features.newer_features("key", part.__name__, protocol_of(release)))
     ]
