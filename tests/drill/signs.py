@@ -76,7 +76,7 @@ def _grant(chain):
         chain.record.journals.chmod(0o777)
         for journal in chain.record.journals.glob("*.signs"):
             journal.chmod(0o666)
-        chain.signs_token = "-"  # the document now has the grant
+        chain.signs, chain.signs_token = str(time.monotonic_ns()), "-"  # the grant restarts the signs anyway
         chain.notes.pop("undo", None)
         changes.plain(chain)
         if not chains.until(lambda: chain.apply("--now", "--replace").returncode not in changes.REJECTED, 90):
