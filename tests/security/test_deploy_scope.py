@@ -379,11 +379,13 @@ async def test_a_team_sets_rotates_and_lists_only_its_own_secrets():
     await teams.refuse(Verb.SECRET_REVEAL, secrets.Reveal(name="signs/key"))
 
 
-async def test_a_team_cannot_set_the_client_secret_of_single_sign_on_under_its_own_prefix():
+async def test_a_team_can_neither_set_nor_use_the_client_secret_of_single_sign_on_under_its_own_prefix():
     teams = await teams_with()
+    await teams.answer(Verb.SECRET_PUT, secrets.Put(name="signs/client", value=b"theirs"))
     stored = msgspec.msgpack.encode(sso.Settings(secret_name="signs/client"))
     await teams.world.store.commit(commands.Txn((), (commands.put(sso.SETTINGS, stored),)))
     await teams.refuse(Verb.SECRET_PUT, secrets.Put(name="signs/client", value=b"mine"))
+    await teams.refuse(*apply(section("1", template(params={"secrets": {"key": {"from": "signs/client"}}}))))
 
 
 async def test_an_operator_keeps_the_rights_of_other_scopes():

@@ -16,7 +16,8 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
-from coordinator.config import application_parts, applications, grants, model
+from coordinator.config import application_parts, applications, expansion, grants, model, secret_references
+from coordinator.domains import sso
 from coordinator.mic.config import active_grants, document_source, plan, secret_pins, section_history
 from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.request import rollout as history
@@ -141,6 +142,20 @@ async def _check_document(
         )
         raise deploy_rules.refusal(team.applications, f"it would also change {wording.listing(parts)}", _ASK)
     await _check_size(team, document, changed)
+    await _check_no_sso_secret(ctx, team, document)
+
+
+async def _check_no_sso_secret(
+    ctx: context.RequestContext, team: context.Team, document: document_source.Prepared
+) -> None:
+    """Only the store names the client secret of single sign-on, so the compiler cannot keep it from a team's programs."""
+    name = (await sso.load(ctx.store) or sso.Settings()).secret_name
+    if any(
+        grants.owns_name(one, name) for one in team.applications
+    ) and name in await plan.run_in_thread_if_large(
+        document, lambda: secret_references.newest_versions(expansion.expand(document.document))
+    ):
+        raise deploy_rules.refusal(team.applications, f"{name} is the client secret of single sign-on")
 
 
 async def _check_size(
