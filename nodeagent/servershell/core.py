@@ -132,6 +132,7 @@ class Shell:
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
         self._papers = status.CertificateInfo()
         self._downloads = events.Downloads({})
+        self._is_socket_crowded = False
         self._now = 0.0
 
     # --- state -----------------------------------------------------------------------------------------------------
@@ -238,6 +239,11 @@ class Shell:
         acknowledgement changes as a result, send the new acknowledgement to the parent.
         """
         self._papers, self._now = papers, now
+        return self._send_ack_if_changed()
+
+    def set_socket_crowded(self, is_crowded: bool) -> tuple[Output, ...]:
+        """Record whether the local socket is close to its limit of connections, and send the resulting ack."""
+        self._is_socket_crowded = is_crowded
         return self._send_ack_if_changed()
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -597,7 +603,12 @@ class Shell:
         server = server_ack.ServerFacts(
             is_placed=self.is_placed,
             refused=self._refused,
-            warning=acks.server_warning(self.verifier.last_rejection_reason, self._papers, stale=is_stale),
+            warning=acks.server_warning(
+                self.verifier.last_rejection_reason,
+                self._papers,
+                stale=is_stale,
+                is_socket_crowded=self._is_socket_crowded,
+            ),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,
             progress=self.upgrade,

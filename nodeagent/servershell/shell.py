@@ -58,7 +58,7 @@ from nodeagent.servershell.downloads import (
     site_revision,
 )
 from nodeagent.servershell.local import local_keys, local_view, local_writes, restart_notice, view_socket
-from nodeagent.servershell.monitoring import machine_probe, own_metrics, standby_metrics, timed
+from nodeagent.servershell.monitoring import machine_probe, own_metrics, role_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import on_demand
@@ -182,7 +182,11 @@ class ServerShell:
         self._upward = parent_requests.PendingRequests(self._ask)
         self._services = self._create_service_directory()
         self._window = view_socket.LocalViewServer(
-            self._local_view, self._keys, self._writes, self._services.watch
+            self._local_view,
+            self._keys,
+            self._writes,
+            self._services.watch,
+            lambda is_crowded: self.driver.act(self.machine.set_socket_crowded(is_crowded)),
         )
         self._programs = programs.ProgramRequests(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
@@ -398,7 +402,8 @@ class ServerShell:
         return (
             *own_metrics.metric_families(now, histories, machine_),
             *machine_facts.metric_families([({}, facts)]),
-            *await standby_metrics.read(self._layout),
+            *self._window.metrics(),
+            *await role_metrics.read(self._layout),
         )
 
     async def _machine_facts(self, _request: None) -> machine_facts.Facts:

@@ -12,11 +12,13 @@ from coordinator.host import settings
 from coordinator.mic.keyspace import site_quota
 from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import of_sites, of_system
+from coordinator.propagation.outbox import receiving
+from coordinator.runtime.relay import port_usage
 from coordinator.runtime.roles import direct_listener
 from coordinator.runtime.store import control_socket
 from coordinator.support import backlog
-from nodeagent.servershell.monitoring import standby_metrics
-from tests.support import direct_world
+from nodeagent.servershell.monitoring import role_metrics
+from tests.support import conditions, direct_world
 from tests.tidy import tree
 
 pytestmark = pytest.mark.integration
@@ -39,8 +41,17 @@ CEILINGS = [
     ("KV_ETCD_STREAMS", "etcd", "etcd_port_usage", "calls", "etcd-port-calls"),
     ("KV_ETCD_PORT_BYTES", "etcd", "etcd_port_usage", "request_bytes", "etcd-port-request-bytes"),
     ("KV_ETCD_PORT_BYTES", "etcd", "etcd_port_usage", "response_bytes", "etcd-port-response-bytes"),
+    ("UPWARD_TOTAL_BYTES", "../how-to/outbox", "server_keys_usage", "bytes", "server-keys-bytes"),
+    (
+        "UPWARD_PREFIX_BYTES",
+        "../how-to/outbox",
+        "server_keys_usage",
+        "prefix_bytes",
+        "server-keys-prefix-bytes",
+    ),
 ]
 """The name in `limits`, the reference page, the metric with its resource, and the problem."""
+DERIVED = {"UPWARD_TOTAL_BYTES": receiving.TOTAL_BYTES, "UPWARD_PREFIX_BYTES": receiving.prefix_limit(0, 1)}
 OTHER_LIMITS = {
     "the size of one request, response or document": "KV_TXN_BYTES KV_TXN_OPERATIONS KV_PAGE_KEYS KV_PAGE_BYTES "
     "KV_DELETE_KEYS KV_ETCD_ANSWER_BYTES KV_FORWARDED_BYTES PUBLISHED_PREFIXES",
@@ -82,7 +93,7 @@ def test_every_ceiling_has_a_figure_in_the_manual_a_metric_and_a_problem(system,
         for sample in family["samples"]
     }
     for name, page, metric, resource, _problem in CEILINGS:
-        value = getattr(limits, name)
+        value = DERIVED.get(name) or getattr(limits, name)
         assert (f"{value // MIB} MiB" if name.endswith("_BYTES") else f"{value:,.0f}") in page_text(page), (
             name
         )
@@ -134,11 +145,11 @@ def test_a_standby_warns_of_its_own_limits_and_its_server_exports_its_metrics(sy
 
     async def read():
         await standby.update(is_standby=False)
-        assert await standby_metrics.read(layout) == ()
+        assert await role_metrics.read(layout) == ()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(control_socket.serve, layout.socket(control_socket.NAME), handlers)
             with anyio.fail_after(direct_world.WITHIN_S):
-                while not (families := await standby_metrics.read(layout)):
+                while not (families := await role_metrics.read(layout)):
                     await anyio.lowlevel.checkpoint()
             tasks.cancel_scope.cancel()
         return {family.name: family for family in families}
@@ -147,3 +158,42 @@ def test_a_standby_warns_of_its_own_limits_and_its_server_exports_its_metrics(sy
     assert (changes, "watches" in standby.warning) == ([True], True)
     assert families["tiercast_account_usage"].samples[0].value == limits.KV_WATCHES - 1
     assert {"tiercast_direct_port_limit", "tiercast_direct_requests_total"} <= families.keys()
+
+
+@pytest.mark.parametrize("outboxes", [1, 3])
+def test_a_problem_opens_before_the_store_stops_taking_a_servers_entries(system, outboxes):
+    stored = system.mic.ctx.kv.server_keys
+    prefixes = [b"/kv/out/s%d/" % number for number in range(outboxes)]
+    while not problem_ids(system):
+        for prefix in prefixes:
+            assert stored.free_space(prefix).size_bytes > MIB
+            stored.used[prefix] = stored.used.get(prefix, 0) + MIB
+            stored.total_bytes += MIB
+    assert problem_ids(system) == {"server-keys-prefix-bytes"}
+    assert stored.free_space(prefixes[0]).size_bytes > 0
+    assert stored.total_bytes > 0.9 * limits.UPWARD_POOL_BYTES * outboxes / (outboxes + 1)
+
+
+@pytest.mark.anyio
+async def test_a_relay_warns_of_its_etcd_port_and_its_server_exports_the_metrics(tmp_path, monkeypatch):
+    monkeypatch.setattr(port_usage, "CHECK_S", 0.01)
+    port, layout, warnings = listener.Port({}, None), settings.ServerDirectoryLayout(tmp_path), []
+    usage = port_usage.PortUsage(port.measure, lambda: warnings.append(usage.warning))
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(usage.watch)
+        tasks.start_soon(usage.serve_metrics, layout)
+        await conditions.eventually(lambda: role_metrics.read(layout))
+        port.http2.responses.held_bytes = 120 * MIB
+        await conditions.eventually(lambda: warnings)
+        families = {family.name: family for family in await role_metrics.read(layout)}
+        port.http2.responses.held_bytes = 0
+        await conditions.eventually(lambda: len(warnings) == 2)
+        tasks.cancel_scope.cancel()
+    await port.close()
+    assert [warning and (warning.health, warning.code) for warning in warnings] == [
+        ("healthy", "near_limit"),
+        None,
+    ]
+    amounts = {one.labels["resource"]: one.value for one in families["tiercast_relay_port_usage"].samples}
+    assert amounts == {"connections": 0, "calls": 0, "request_bytes": 0, "response_bytes": 120 * MIB}
+    assert "tiercast_relay_port_limit" in families

@@ -39,7 +39,10 @@ class Server:
         self.path = path
         self.now = view(1, web1="process")
         self.document = b'{"schema":"tiercast/1"}'
-        self.window = view_socket.LocalViewServer(lambda: (self.now, self.document))
+        self.crowded: list[bool] = []
+        self.window = view_socket.LocalViewServer(
+            lambda: (self.now, self.document), on_crowded=self.crowded.append
+        )
 
     def accept(self, now: local_view.LocalView) -> None:
         self.now = now
@@ -153,6 +156,23 @@ async def test_too_many_are_refused_by_name(tmp_path: pathlib.Path, monkeypatch:
         assert "too many programs" in (await second.line())["error"]
         await first.stream.aclose()
         await second.stream.aclose()
+
+
+async def test_a_warning_begins_before_the_limit_and_ends_well_below_it(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "LOCAL_WATCHERS", 20)
+    async with serving(tmp_path) as server:
+        programs = []
+        for _ in range(19):
+            assert server.crowded == []
+            programs.append(await asking(server.path, b'{"watch": "view"}'))
+            await programs[-1].line()
+        assert [family.samples[0].value for family in server.window.metrics()] == [19, 20]
+        while programs:
+            assert server.crowded == ([True] if len(programs) > 16 else [True, False])
+            await programs.pop().stream.aclose()
+            await conditions.eventually(lambda: server.window._open == len(programs))
 
 
 async def test_the_socket_is_for_this_user_alone(tmp_path: pathlib.Path) -> None:

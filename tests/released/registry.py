@@ -103,7 +103,7 @@ from nodeagent.main import clean, leave_system
 from nodeagent.roles.jobs import job_role
 from nodeagent.roles.programs import data_watch
 from nodeagent.servershell.local import local_view, view_socket
-from nodeagent.servershell.monitoring import standby_metrics
+from nodeagent.servershell.monitoring import role_metrics
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import service_stream
 from nodeagent.servershell.standbys import failover, promotion, votes
@@ -376,7 +376,7 @@ _RESPONSES: dict[str, Any] = {
 
 
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
-    "store socket answer": (standby_metrics._Response,),
+    "store socket answer": (role_metrics._Response,),
     "answer cfg.upload": (api_answers._WithDraft,),
     "answer cfg.apply": (api_answers._Versioned,),
     "answer cfg.status": (kept_answers._Versioned, forwarding._Indexed),

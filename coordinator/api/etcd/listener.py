@@ -148,6 +148,13 @@ class Port:
             ) from problem
         return int(self._http.addresses[0][1])
 
+    def measure(self, scope: limit_usage.Scope = limit_usage.ETCD_PORT) -> Iterator[limit_usage.Usage]:
+        server, clients = self.http2, self.http2.client_connections
+        yield limit_usage.Usage(scope, "connections", len(clients), clients.limit)
+        yield limit_usage.Usage(scope, "calls", len(server.calls), http2_server.unreserved_calls())
+        for noun, budget in (("request bytes", server.requests), ("response bytes", server.responses)):
+            yield limit_usage.Usage(scope, noun, budget.held_bytes, budget.unreserved_bytes)
+
     async def close(self) -> None:
         """Stop the listener; requests in progress have one second to finish."""
         await self.http2.close(1.0)
@@ -162,12 +169,4 @@ class Listener(Port):
         methods = service.Service(served, certificates=certificates)
         gateway = json_gateway.Gateway(methods, ROWS)
         super().__init__(methods.grpc_methods(ROWS), gateway.serve, certificates=certificates)
-        served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self._measure
-
-    def _measure(self) -> Iterator[limit_usage.Usage]:
-        scope, server = limit_usage.ETCD_PORT, self.http2
-        clients = server.client_connections
-        yield limit_usage.Usage(scope, "connections", len(clients), clients.limit)
-        yield limit_usage.Usage(scope, "calls", len(server.calls), http2_server.unreserved_calls())
-        for noun, budget in (("request bytes", server.requests), ("response bytes", server.responses)):
-            yield limit_usage.Usage(scope, noun, budget.held_bytes, budget.unreserved_bytes)
+        served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self.measure

@@ -79,6 +79,7 @@ class Port:
                     only_reads=row.only_reads,
                 )
         self._server = listener.Port(methods, json_gateway.reject_non_grpc_request)
+        self.measure = self._server.measure
 
     async def listen(self) -> None:
         """Start listening. Raises `InUseError` if the port cannot be opened."""

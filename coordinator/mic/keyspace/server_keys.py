@@ -45,12 +45,12 @@ class ServerKeys:
         self.outboxes = upward_keys.Matcher(templates.outbox, self.former)
         self._matcher = upward_keys.Matcher(templates.both, self.former)
         self._sorted_reports: list[bytes] = []
-        self._total_bytes = self._prefixes = 0
+        self.total_bytes = self._prefixes = 0
         self._waiting: dict[bytes, anyio.Event] = {}
         self.recount(sizes)
 
     def recount(self, sizes: Mapping[bytes, int]) -> None:
-        self.used, self.stored, self._total_bytes = {}, {}, 0
+        self.used, self.stored, self.total_bytes = {}, {}, 0
         for key, size_bytes in sizes.items() if self.has_templates else ():
             self.count(key, 0, size_bytes)
 
@@ -68,7 +68,7 @@ class ServerKeys:
         """Record that a key has changed its size, which is 0 for a key that does not exist."""
         if prefix := self._matcher.matching_prefix(key):
             growth = (new_bytes and messages.cost(new_bytes)) - (old_bytes and messages.cost(old_bytes))
-            self._total_bytes += growth
+            self.total_bytes += growth
             if used_bytes := self.used.pop(prefix, 0) + growth:
                 self.used[prefix] = used_bytes
             keys, size_bytes = self.stored.pop(prefix, (0, 0))
@@ -85,7 +85,10 @@ class ServerKeys:
         return one.server == other.server and (one.template == other.template or is_former)
 
     def free_space(self, prefix: bytes) -> messages.Capacity:
-        return receiving.room(self.used.get(prefix, 0), self._total_bytes, self._prefixes)
+        return receiving.room(self.used.get(prefix, 0), self.total_bytes, self._prefixes)
+
+    def limit_bytes(self, prefix: bytes) -> int:
+        return receiving.prefix_limit(self.total_bytes - self.used.get(prefix, 0), self._prefixes)
 
     def next_deletion(self, prefixes: Iterable[bytes]) -> anyio.Event:
         """Return an event that is set when a key under one of the prefixes is deleted. It replaces the earlier events

@@ -8,8 +8,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from coordinator import limits
+from coordinator.config import upward_keys
+from coordinator.mic.keyspace import server_keys
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
+from coordinator.propagation.outbox import receiving
 from coordinator.support import measurements
 
 WARNING_RATIO = 0.9
@@ -29,6 +32,9 @@ TOKEN: Final = Scope("token", "token-", "a token")
 SITE: Final = Scope("site", "site-", "a site", "tiercast kv usage")
 ETCD_PORT: Final = Scope("etcd_port", "etcd-port-", "the etcd port")
 DIRECT_PORT: Final = Scope("direct_port", "direct-port-", "the port for direct connections")
+
+RELAY_PORT: Final = Scope("relay_port", "", "the relay's etcd port")
+SERVER_KEYS: Final = Scope("server_keys", "server-keys-", "the space for servers' keys", "tiercast kv usage")
 
 
 class Usage(NamedTuple):
@@ -75,8 +81,17 @@ def measure_coordinator(ctx: context.RequestContext) -> Iterator[Usage]:
         ):
             amount, site = max(((total[column], site) for site, total in totals.items()), default=(0, ""))
             yield Usage(SITE, f"published {noun}", amount, limit, site)
+        yield from _measure_server_keys(space.server_keys)
     for meter in ctx.component(Ports).meters.values():
         yield from meter()
+
+
+def _measure_server_keys(stored: server_keys.ServerKeys) -> Iterator[Usage]:
+    """Yield the total, and the usage of the largest prefix, whose deliveries are the first to stop."""
+    yield Usage(SERVER_KEYS, "bytes", stored.total_bytes, receiving.TOTAL_BYTES, "that space")
+    prefix = max(stored.used, key=stored.used.__getitem__, default=b"")
+    holder = f"the prefix {upward_keys.format_key(prefix)}"
+    yield Usage(SERVER_KEYS, "prefix bytes", stored.used.get(prefix, 0), stored.limit_bytes(prefix), holder)
 
 
 def measure_clients(space: operations.ReadSpace, now: float) -> Iterator[Usage]:
@@ -87,6 +102,11 @@ def measure_clients(space: operations.ReadSpace, now: float) -> Iterator[Usage]:
     buckets = ((space.rates.peek(token, space.pace, now).spent, str(token)) for token in space.rates)
     spent, token = max(buckets, default=(0.0, ""))
     yield Usage(TOKEN, "burst requests", round(spent), space.pace.burst, f"the token {token}")
+
+
+def first_warning(usages: Iterable[Usage]) -> str:
+    """Describe a limit that is nearly reached, for a role's report. Return an empty string if there is none."""
+    return next((f"{usage.summary}: {usage.cause}" for usage in usages if usage.is_near_limit), "")
 
 
 def metrics(usages: Iterable[Usage]) -> Iterator[measurements.Family]:

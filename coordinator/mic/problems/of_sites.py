@@ -31,7 +31,9 @@ REPORTED_CLOCK_S = 150.0  # from this difference on, a server reports its clock 
 CERTIFICATE_S = 60 * 86400.0  # a server renews its certificate when six months remain
 URGENT_CERTIFICATE_S = 7 * 86400.0
 
-_OF_SERVERS = frozenset({messages.REFUSES, messages.STALE, messages.ARTIFACT_DAMAGED, "document_lost"})
+_OF_SERVERS = frozenset(
+    {messages.REFUSES, messages.STALE, messages.ARTIFACT_DAMAGED, messages.SOCKET_NEAR_LIMIT, "document_lost"}
+)
 _Problem = problems.OpenProblem
 
 

@@ -12,6 +12,7 @@ from coordinator.propagation.outbox import messages
 
 RUNS_KEPT = 32  # a disk image that is restored after more runs than this delivers its entries again
 MOST_ROOM_BYTES = 4 * 1024 * 1024  # more than a server has in flight
+TOTAL_BYTES = limits.UPWARD_POOL_BYTES + 2 * limits.UPWARD_RESERVE_BYTES
 
 
 def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Capacity:
@@ -20,10 +21,16 @@ def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Capacity:
     A prefix may grow until it is as large as the free part of the pool, so the pool never runs out at once.
     """
     ceiling_bytes = limits.UPWARD_POOL_BYTES + limits.UPWARD_RESERVE_BYTES
-    of_pool = (limits.UPWARD_POOL_BYTES - total_bytes - used_bytes) // 2
-    of_reserve = limits.UPWARD_RESERVE_BYTES // max(1, prefixes) - used_bytes
+    free_bytes = prefix_limit(total_bytes - used_bytes, prefixes) - used_bytes
     takes_one = not used_bytes and total_bytes + 2 * limits.OUTBOX_ENTRY_BYTES <= ceiling_bytes
-    return messages.Capacity(min(MOST_ROOM_BYTES, max(0, of_pool, of_reserve)), takes_one)
+    return messages.Capacity(min(MOST_ROOM_BYTES, max(0, free_bytes)), takes_one)
+
+
+def prefix_limit(others_bytes: int, prefixes: int) -> int:
+    """Return the size to which one of `prefixes` may grow while the other ones use `others_bytes`."""
+    return max(
+        (limits.UPWARD_POOL_BYTES - others_bytes) // 2, limits.UPWARD_RESERVE_BYTES // max(1, prefixes)
+    )
 
 
 def should_announce_free_space(told: messages.Capacity, now: messages.Capacity) -> bool:

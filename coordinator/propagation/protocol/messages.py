@@ -75,6 +75,8 @@ CLOCK = "clock_skew"
 """The ack code of a server whose clock differs from the coordinator's by minutes, which makes its timestamps
 misleading.
 """
+SOCKET_NEAR_LIMIT = "socket_near_limit"
+"""The ack code of a server whose local socket will soon have to refuse programs."""
 REVERTED = "reverted"
 """The ack code of a server that reverted to the previous revision because the active one was not confirmed in
 time.

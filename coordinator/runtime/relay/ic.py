@@ -404,7 +404,10 @@ class IcRole:
             return role.Report(role.Health.FAILED, "exception", str(self._driver.failed.result()))
         if self._listening and self._etcd is not None and self._etcd.problem is not None:
             return self._etcd.problem
-        return (self._keys.problem or role.Report(role.Health.HEALTHY)) if self._listening else self._problem
+        if not self._listening:
+            return self._problem
+        warning = None if self._etcd is None else self._etcd.warning
+        return self._keys.problem or warning or role.Report(role.Health.HEALTHY)
 
 
 def _has_room(directory: str) -> bool:

@@ -15,11 +15,12 @@ import anyio
 from coordinator import errors, role
 from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
+from coordinator.host import settings
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
 from coordinator.runtime import server_state
-from coordinator.runtime.relay import relay_keys
+from coordinator.runtime.relay import port_usage, relay_keys
 from coordinator.runtime.roles import etcd_relay, ws_certificate
 from coordinator.support import endpoints
 from coordinator.trust import peers, tokens
@@ -45,9 +46,15 @@ class RelayEtcd:
         self._uplink = uplink
         self._context, self._local_state, self._content, self._params = context, home, content, params
         self._pair: ws_certificate.CertKeyPair | None = None
+        self._usage: port_usage.PortUsage | None = None
         self.problem: role.Report | None = role.Report(
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
         )
+
+    @property
+    def warning(self) -> role.Report | None:
+        """The report of a healthy relay whose port is close to a limit."""
+        return None if self._usage is None else self._usage.warning
 
     async def run(
         self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int
@@ -76,6 +83,10 @@ class RelayEtcd:
             functools.partial(self._tls, as_client=False),
         )
         server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
+        self._usage = port_usage.PortUsage(server.measure, self._context.changed)
+        layout = settings.ServerDirectoryLayout(self._context.server_directory)
+        self._context.background(self._usage.watch)
+        self._context.background(functools.partial(self._usage.serve_metrics, layout))
         try:
             while self.problem is not None:
                 try:

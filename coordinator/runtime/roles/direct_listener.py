@@ -93,8 +93,7 @@ class StandbyListener:
         self._backend.is_serving = is_standby and await self._verification.check()
         if not self._backend.is_serving:
             self.server.disconnect_all()
-        near = (f"{usage.summary}: {usage.cause}" for usage in self._measure() if usage.is_near_limit)
-        if (warning := next(near, "")) != self.warning:
+        if (warning := limit_usage.first_warning(self._measure())) != self.warning:
             self.warning = warning
             self._context.changed()
 

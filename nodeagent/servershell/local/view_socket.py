@@ -19,7 +19,7 @@ import re
 import select
 import socket
 import struct
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from typing import Annotated, Literal
 
 import anyio
@@ -30,11 +30,12 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
-from coordinator.support import redaction, service_messages
+from coordinator.support import measurements, redaction, service_messages
 from nodeagent.servershell.local import local_keys, local_view, local_writes
 from nodeagent.servershell.outbox import log
 
 _LOG = logs.Log("window")
+CROWDED_RATIO, RELIEVED_RATIO = 0.9, 0.8  # they differ, so that short connections cause no stream of acks
 SOCKET = "view"
 ASK_S = 5.0
 STUCK_S = 60.0  # for a client that does not read although there is new data
@@ -103,7 +104,10 @@ class LocalViewServer:
         keys: local_keys.Keys | None = None,
         writes: local_writes.LocalWrites | None = None,
         watch_services: ServiceSource | None = None,
+        on_crowded: Callable[[bool], None] = lambda _is_crowded: None,
     ) -> None:
+        """`on_crowded` is called when the number of connections comes close to its limit, and when it has fallen again."""
+        self._on_crowded, self._is_crowded = on_crowded, False
         self._watch_services = watch_services
         self._keys, self._writes = keys, writes
         self._get_view = look
@@ -157,7 +161,7 @@ class LocalViewServer:
             )
 
     async def _serve_client(self, stream: anyio.abc.SocketStream) -> None:
-        self._open += 1
+        self._count_connections(1)
         try:
             async with stream:
                 try:
@@ -167,7 +171,22 @@ class LocalViewServer:
         except _GONE as disconnect:
             _LOG.debug("a local client disconnected", reason=type(disconnect).__name__)
         finally:
-            self._open -= 1
+            self._count_connections(-1)
+
+    def _count_connections(self, change: int) -> None:
+        self._open += change
+        ratio = RELIEVED_RATIO if self._is_crowded else CROWDED_RATIO
+        if (self._open > ratio * limits.LOCAL_WATCHERS) != self._is_crowded:
+            self._is_crowded = not self._is_crowded
+            self._on_crowded(self._is_crowded)
+
+    def metrics(self) -> Iterator[measurements.Family]:
+        yield measurements.value("local_socket_connections", "Connections to the local socket", self._open)
+        yield measurements.value(
+            "local_socket_connections_limit",
+            "The limit of connections to the local socket",
+            limits.LOCAL_WATCHERS,
+        )
 
     async def _answer(self, stream: anyio.abc.SocketStream) -> None:
         raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query

@@ -17,6 +17,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.support import group_states, job_messages, machine_facts
 from nodeagent.servershell import acks
 from nodeagent.servershell.monitoring import status as agent_status
+from tests.security import cluster
 from tests.support import branches, mic_world
 from tests.unit.coordinator.mic.test_mic_health import metric, status_of, waiting_chain
 
@@ -211,6 +212,17 @@ async def test_a_waiting_release_does_not_hide_the_warnings_of_a_server(papers, 
     assert await listed(chain) == {}
     report(chain, "a1", masked_code=code, detail="any other wording")
     assert list(await listed(chain)) == [problem]
+
+
+async def test_a_crowded_local_socket_is_a_problem_of_its_server():
+    chain, made = await quiet_chain(), cluster.Cluster()
+    machine = made.shell()
+    cluster.linked_upwards(machine, made)
+    for is_crowded, expected in ((True, {"server/a1": "warning"}), (False, {})):
+        machine.set_socket_crowded(is_crowded)
+        ack = machine._build_ack()
+        report(chain, "a1", masked_code=ack.code, detail=ack.detail)
+        assert await listed(chain) == expected
 
 
 async def test_a_failed_job_and_a_group_without_protection_are_problems():

@@ -1,4 +1,4 @@
-"""Reads the metrics of a standby coordinator on this server from the coordinator's control socket."""
+"""Reads the metrics of a standby coordinator and of a site relay on this server from the sockets of those roles."""
 
 import contextlib
 
@@ -18,10 +18,15 @@ class _Response(msgspec.Struct, frozen=True):
 
 
 async def read(layout: settings.ServerDirectoryLayout) -> tuple[measurements.Family, ...]:
-    """Return the metrics. There are none unless a standby runs here, serves reads from etcd and responds."""
+    """Return the metrics of a standby that serves reads from etcd, and of a relay that has an etcd port."""
+    return *await _request(layout.socket("store")), *await _request(layout.socket("relay"))
+
+
+async def _request(path: str) -> tuple[measurements.Family, ...]:
+    """Return the metrics of one role. There are none unless the role runs here and responds."""
     failures = OSError, anyio.BrokenResourceError, anyio.IncompleteRead, anyio.DelimiterNotFound
     with anyio.move_on_after(WITHIN_S), contextlib.suppress(*failures):
-        async with await anyio.connect_unix(layout.socket("store")) as stream:
+        async with await anyio.connect_unix(path) as stream:
             await stream.send(b'{"verb":"metrics"}\n')
             line = await buffered.BufferedByteReceiveStream(stream).receive_until(b"\n", RESPONSE_BYTES)
         return msgspec.json.decode(line, type=_Response).metrics

@@ -1,0 +1,57 @@
+"""Reports how close a site relay's etcd port is to its limits: as a warning, and as metrics for the server agent."""
+
+import contextlib
+from collections.abc import Callable, Iterable
+
+import anyio
+import anyio.abc
+import msgspec
+from anyio.streams import buffered
+
+from coordinator import role
+from coordinator.host import logs, settings, ticks, unix_socket
+from coordinator.mic.kv import limit_usage
+from coordinator.support import redaction
+
+SOCKET = "relay"
+CHECK_S = 2.0
+REQUEST_S, REQUEST_BYTES = 5.0, 1024
+_GONE = (anyio.BrokenResourceError, anyio.IncompleteRead, anyio.DelimiterNotFound)
+
+_LOG = logs.Log("ic")
+
+
+class PortUsage:
+    """The usage of one port. `on_changed` is called when the warning changes."""
+
+    def __init__(
+        self,
+        measure: Callable[[limit_usage.Scope], Iterable[limit_usage.Usage]],
+        on_changed: Callable[[], None],
+    ) -> None:
+        self._measure, self._on_changed = measure, on_changed
+        self.warning: role.Report | None = None
+
+    async def watch(self) -> None:
+        """Keep the warning current until cancelled."""
+        while True:
+            text = limit_usage.first_warning(self._measure(limit_usage.RELAY_PORT))
+            warning = role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, text) if text else None
+            if warning != self.warning:
+                self.warning = warning
+                self._on_changed()
+            await ticks.sleep_until_tick(CHECK_S)
+
+    async def serve_metrics(self, layout: settings.ServerDirectoryLayout) -> None:
+        """Respond to the server agent until cancelled. The relay keeps working without this socket."""
+        try:
+            await unix_socket.serve(layout.socket(SOCKET), self._respond)
+        except OSError as error:
+            _LOG.warning("cannot open the socket for the etcd port's metrics", reason=redaction.reason(error))
+
+    async def _respond(self, stream: anyio.abc.SocketStream) -> None:
+        async with stream:
+            with anyio.move_on_after(REQUEST_S), contextlib.suppress(*_GONE):
+                await buffered.BufferedByteReceiveStream(stream).receive_until(b"\n", REQUEST_BYTES)
+                families = tuple(limit_usage.metrics(self._measure(limit_usage.RELAY_PORT)))
+                await stream.send(msgspec.json.encode({"metrics": families}) + b"\n")
