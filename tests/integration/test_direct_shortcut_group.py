@@ -6,9 +6,10 @@ import anyio
 import msgspec
 import pytest
 
+from coordinator import limits
 from coordinator.apitypes import base, frames
 from coordinator.mic.keyspace import transactions
-from coordinator.mic.state import keys
+from coordinator.mic.state import keys, leadership
 from coordinator.store import commands
 from coordinator.store.backends.raft import client_calls, core, messages
 from tests.support import conditions, direct_world
@@ -20,7 +21,10 @@ WRITERS = 4
 @pytest.fixture
 def system(tmp_path, monkeypatch):
     """A coordinator beside the Raft leader of three members. `outcomes` lists the results of the shortcut's puts."""
+    monkeypatch.setattr(limits, "LEASE_TTL_S", 600.0)  # the coordinator outlasts even a slow election
+    monkeypatch.setattr(leadership, "ACTS_S", 400.0)
     with direct_world.running(tmp_path, group=True) as running:
+        running.mic.ctx.kv._turn = anyio.Lock()  # so that no controller's write makes the shortcut decline
         store, running.outcomes = running.world.store, []
         submit = store.submit
 
