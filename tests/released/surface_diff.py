@@ -193,8 +193,17 @@ class _Schemas:
         for key, mark in (("additionalProperties", ".*"), ("items", "[]")):
             if isinstance(one.get(key), dict) and isinstance(other.get(key), dict):
                 yield from self._schema(one[key], other[key], f"{where}{mark}", use, above)
-        for number, pair in enumerate(zip(one.get("anyOf", ()), other.get("anyOf", ()), strict=False)):
+        for number, pair in enumerate(self._paired_alternatives(one, other, use)):
             yield from self._schema(*pair, f"{where}|{number}", use, above)
+
+    def _paired_alternatives(
+        self, one: Surface, other: Surface, use: str
+    ) -> Iterator[tuple[Surface, Surface]]:
+        """An alternative of a new type accepts more than before, wherever it is listed. In a response, it is a change."""
+        old, new = one.get("anyOf", ()), other.get("anyOf", ())
+        kinds = {_type(_followed(self._old, member)) for member in old}
+        kept = [member for member in new if _type(_followed(self._new, member)) in kinds]
+        return zip(old, kept if use != ANSWER and len(kept) >= len(old) else new, strict=False)
 
 
 def _type(schema: Surface) -> str:

@@ -82,3 +82,14 @@ def test_additions_are_compatible() -> None:
         new["answers"]["status"]["keys"][".more"] = ["string"]
 
     assert reported(add) == []
+
+
+@pytest.mark.parametrize(
+    ("kinds", "is_compatible"), [(("string", "integer", "null"), True), (("integer", "null"), False)]
+)
+def test_a_document_key_may_gain_a_type_but_not_lose_one(kinds: tuple[str, ...], is_compatible: bool) -> None:
+    def with_types(types: tuple[str, ...]) -> Any:
+        return RELEASED | {"document": {"$defs": {"Count": {"anyOf": [{"type": one} for one in types]}}}}
+
+    found = list(surface_diff.differences(with_types(("string", "null")), with_types(kinds)))
+    assert (found == []) == is_compatible
