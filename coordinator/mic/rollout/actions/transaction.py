@@ -17,8 +17,8 @@ from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, tracks
-from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import earlier_revisions, pending
+from coordinator.mic.rollout.actions import history_entries, state_writes
 from coordinator.mic.rollout.planning import (
     faults,
     owed_releases,
@@ -26,23 +26,19 @@ from coordinator.mic.rollout.planning import (
     returns,
     strategy,
     team_limits,
-    windows,
 )
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.rollout.tracks import composition, renumbering, scopes, write_back
-from coordinator.mic.secrets import upkeep, versions
+from coordinator.mic.secrets import versions
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
-    application_rollouts,
     chunks,
     holds,
     keys,
     membership,
     migrations,
     records,
-    removed_names,
     rollout_record,
-    rollout_store,
     rollout_summaries,
     state,
 )
@@ -53,8 +49,6 @@ from coordinator.support import trace_context
 
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry
-APPLICATION_REVISIONS = 4  # of each application stay in the history, however often the others change
-_ENDED_BADLY = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
 
 
 class NewRevision(msgspec.Struct, frozen=True):
@@ -301,10 +295,10 @@ class Transaction:
             ctx, membership.updates_on_activation(before.content, expanded)
         )
         content = before.content.with_objects((signed, target, *assigned_admissions))
-        self._supersede_active(concerned)
+        self._rewrite_history(history_entries.superseded(ctx, self.state, concerned))
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
-        await self._mark_overwritten_untried()
+        self._rewrite_history(await history_entries.overwritten_untried(ctx, self.state))
         entry = self._history_entry(rollout, content.version, record.digest)
         failing = faults.already_failing(ctx, revision.difference)[:FAILING_ROLES]
         self.add_to_history(
@@ -312,7 +306,7 @@ class Transaction:
                 entry,
                 already_failing=failing,
                 applications=concerned,
-                keeps_versions=_keeps_servers_and_placement(revision.difference),
+                keeps_versions=history_entries.keeps_servers_and_placement(revision.difference),
             )
         )
         self.set_owed(await owed_releases.mark_replaced_releases(ctx, self.state))
@@ -323,7 +317,7 @@ class Transaction:
                 (
                     *await plan.servers_by_revision(ctx),
                     *pending.earlier_running_revisions(ctx),
-                    *self._needed_revisions(),
+                    *history_entries.needed_revisions(ctx, self.state),
                 )
             ),
         )
@@ -332,41 +326,6 @@ class Transaction:
         self._moves_store = store_members.must_step_down(member_changes)
         self._removes_entry = self.caller is not None and _stops_entry_web_role(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace_id}: {record.message}".removesuffix(": ")
-
-    def _needed_revisions(self) -> set[int]:
-        """Return the revisions that an abort of an unfinished release needs, those of the pending changes, and the last
-        ones of each application, which a rollback of that application needs.
-        """
-        whole = self.ctx.root.state
-        others = (latest for name, latest in whole.tracks.items() if name != self.ctx.track)
-        unfinished = [one for latest in (self.state.latest_rollout, *others) for one in latest.unfinished]
-        needed = {number for one in unfinished for number in (one.previous.revision, one.own_revision)}
-        for name in tracks.application_names(whole):
-            changes = tracks.history_of_applications(whole, (name,))
-            for entries in (changes, [one for one in changes if not one.keeps_versions]):
-                needed.update(entry.version.revision for entry in entries[:APPLICATION_REVISIONS])
-        policies = (
-            self.target.restart_policy,
-            write_back.target_of(whole).restart_policy if self.ctx.applications else None,
-        )
-        needed.update(one.revision for one in effective.earlier_revisions(write_back.target_of(whole)))
-        return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
-
-    async def _mark_overwritten_untried(self) -> None:
-        """If the new document overwrites a value of a waiting release before any server has started that value, note
-        in the history that a rollback must not restore the revisions that contain it.
-        """
-        releases = [(self.ctx, record) for record in self.state.latest_rollout.unfinished]
-        for name in sorted(self.ctx.applications) if self.ctx.track == tracks.JOINT else ():
-            own = tracks.context_for_track(self.ctx, name)
-            releases += ((own, record) for record in own.state.latest_rollout.unfinished)
-        for ctx, record in releases:
-            if await owed_releases.is_overwritten_untried(ctx, record, self.state.expanded):
-                for entry in self.state.rollouts.values():
-                    if record.is_contained_in(entry.version) and tracks.affects_applications(
-                        entry, record.applications
-                    ):
-                        self.add_to_history(msgspec.structs.replace(entry, was_scheduled=False))
 
     def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
         """Let the freezes and maintenance periods of renamed sites follow them to their new names."""
@@ -462,7 +421,11 @@ class Transaction:
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:
-        self._update(rollouts={**self.state.rollouts, entry.id: entry})
+        self._rewrite_history((entry,))
+
+    def _rewrite_history(self, entries: Iterable[records.Rollout]) -> None:
+        if rewritten := {entry.id: entry for entry in entries}:
+            self._update(rollouts={**self.state.rollouts, **rewritten})
 
     def record_outcome(self, record: rollout_record.Record, outcome: str) -> None:
         """Note in the history that the revision of a rollout was aborted, failed or reverted."""
@@ -481,63 +444,15 @@ class Transaction:
             )
         elif not (record.activated or record.first_revision):  # its own revision may carry other releases too
             entry = msgspec.structs.replace(entry, first_revision=0)
-        # The revisions from before an urgent change that passed the rollout contain the rollout's change too.
-        # A release of one application stays in the revisions of the others, but it is not their outcome.
-        passed = range(record.activated_as or record.version.revision, record.version.revision)
-        earlier = [item for item in self.state.rollouts.values() if item.version.revision in passed]
-        if not record.activated:  # the history shows the revision that the user has applied
-            earlier = [item for item in self.state.rollouts.values() if item.version == record.first_version]
-        for item in (*earlier, entry):
-            if tracks.affects_applications(item, record.applications):
-                has_passed = record.activated and item.version.revision != record.own_revision
-                outcome_of = record.first_version.revision if has_passed else 0
-                self.add_to_history(msgspec.structs.replace(item, overtaken=outcome, outcome_of=outcome_of))
-
-    def _supersede_active(self, applications: tuple[str, ...]) -> None:
-        """Record the final outcome of the revision that was active until now, or of the last one of each of the
-        `applications`.
-        """
-        views = [tracks.context_for_track(self.ctx, name) for name in applications]
-        for rollout, ctx in {one.state.rollout: one for one in views}.items() or (
-            (self.state.rollout, self.ctx),
-        ):
-            if (entry := self.state.rollouts.get(rollout)) is None:
-                continue
-            record = self.state.latest_rollout.record
-            is_own = record is not None and entry.version.revision in {
-                record.version.revision,
-                record.activated_as if applications else 0,
-            }
-            has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
-            is_scheduled = not has_ended_badly and windows.only_waits_for_windows(ctx)
-            self.add_to_history(history.with_final_outcome(ctx, entry, is_scheduled=is_scheduled))
-
-    def _mark_intermediate_revision(self, record: rollout_record.Record) -> None:
-        """Note in the history if the active revision is an intermediate document of the record's migration."""
-        migration, entry = record.migration, self.state.rollouts.get(self.state.rollout)
-        if migration is None or entry is None or entry.version <= record.base:
-            return
-        if entry.digest not in {migration.goal, migration.before}:
-            self.add_to_history(msgspec.structs.replace(entry, is_step=True))
-
-    def _note_first_revision(self, record: rollout_record.Record) -> None:
-        """Note in the history if a release has become active with another revision than its first."""
-        entry = self.state.rollouts.get(record.rollout)
-        if (
-            record.activated
-            and not record.activated_as
-            and entry
-            and entry.version == record.version != record.first_version
-        ):
-            self.add_to_history(msgspec.structs.replace(entry, first_revision=record.first_revision))
+        self._rewrite_history(history_entries.with_outcome(self.state, record, entry, outcome))
 
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""
         if documents is not None:
             record = documents.update_record(record)
         if record.in_progress:
-            self._mark_intermediate_revision(record)
-        self._note_first_revision(record)
+            self._rewrite_history(history_entries.intermediate_revision(self.state, record))
+        self._rewrite_history(history_entries.with_first_revision(self.state, record))
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
         latest = self.state.latest_rollout
@@ -679,22 +594,7 @@ class Transaction:
 
     async def _write(self) -> None:
         ctx, before, after = self.ctx, self.ctx.state, self.state
-        operations = [
-            *_last_write_per_key(self.operations),
-            *rollout_store.writes(before.latest_rollout, after.latest_rollout),
-            *application_rollouts.writes(before.application_rollouts, after.application_rollouts),
-        ]
-        if after.holds is not before.holds:
-            operations.append(commands.put(keys.HOLDS, msgspec.msgpack.encode(after.holds)))
-        operations += await upkeep.last_used_version_writes(ctx, after)
-        operations += await removed_names.record_removal_writes(ctx.store, before.expanded, after.expanded)
-        if after.content.target is not None and after.content.target is not before.content.target:
-            operations.append(commands.put(keys.TARGET, after.content.target.raw))
-        operations += (
-            commands.put(keys.rollout(entry.id), records.encode(entry))
-            for entry in after.rollouts.values()
-            if before.rollouts.get(entry.id) != entry
-        )
+        operations = await state_writes.collect(ctx, after, self.operations)
         if after.rollout != before.rollout:
             ctx.rollout_progress.activated_at[after.rollout] = ctx.clock.monotonic()
         publish = not (self._moves_store or self._removes_entry)
@@ -710,19 +610,6 @@ class Transaction:
             ctx.mark_store_moved()
         elif self._removes_entry:
             ctx.publish_after_response()
-
-
-def _keeps_servers_and_placement(difference: diff.Difference) -> bool:
-    servers = {item.name for item in difference.servers if item.action in {"added", "removed"}}
-    locations = (location for change in difference.roles for location in (change.old, change.new) if location)
-    return not difference.templates and all(location.server in servers for location in locations)
-
-
-def _last_write_per_key(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:
-    """Keep only the last write of each key. A transaction may prepare a revision and then activate it."""
-    return {
-        one.key if isinstance(one, commands.Put) else number: one for number, one in enumerate(operations)
-    }.values()
 
 
 def _stops_entry_web_role(expanded: expansion.Expanded, caller: context.Caller) -> bool:
