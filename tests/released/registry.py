@@ -263,6 +263,7 @@ _MSGPACK: dict[str, Any] = {
     "value staged": records.LegacyStagedRollout,
     "value trial": records.UnconfirmedRevision,
     "value holds": tuple[records.Hold, ...],
+    "value ended freezes": tuple[records.Hold, ...],
     "value seen": records.LastKnownSiteState,
     "value audit": records.AuditEntry,
     "value events": tuple[records.Event, ...],

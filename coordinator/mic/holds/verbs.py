@@ -209,11 +209,31 @@ async def thaw(
 
 
 async def restore(ctx: context.RequestContext, found: Iterable[records.Hold]) -> None:
-    """Store the freezes that a site has kept through a recovery, unless the same site is already frozen for as long."""
+    """Store the freezes that a site has kept through a recovery, unless the same site is already frozen for as long or
+    an operator has ended the freeze since.
+    """
     async with ctx.write_lock:
         ends = {one.subject: one.until for one in ctx.state.holds}
-        if lost := [one for one in found if one.until > ends.get(one.subject, 0.0)]:
+        ended = {(one.subject, one.until) for one in await _load_ended_freezes(ctx)}
+        missing = (one for one in found if one.until > ends.get(one.subject, 0.0))
+        if lost := [one for one in missing if (one.subject, one.until) not in ended]:
             await _commit(ctx, None, lost, "")
+
+
+async def _load_ended_freezes(ctx: context.RequestContext) -> tuple[records.Hold, ...]:
+    item = await ctx.store.get(keys.ENDED_FREEZES)
+    return () if item is None else holds.unexpired_holds(records.HOLDS.decode(item.value), ctx.clock.wall())
+
+
+async def _record_ended_freezes(
+    ctx: context.RequestContext, removed: Iterable[records.Hold]
+) -> tuple[commands.Operation, ...]:
+    """Return the write that keeps a site which returns after a recovery from bringing back the `removed` freezes."""
+    target, ended = ctx.state.content.target, holds.unexpired_holds(removed, ctx.clock.wall(), holds.FREEZE)
+    if not (ended and target is not None and target.content.recovered):
+        return ()
+    listed = (*await _load_ended_freezes(ctx), *ended)[-limits.HOLDS :]
+    return (commands.put(keys.ENDED_FREEZES, msgspec.msgpack.encode(listed)),)
 
 
 def _describe_freeze_scope(site: str) -> str:
@@ -272,7 +292,7 @@ async def _commit(
         else commands.delete(keys.HOLDS)
     )
     after = msgspec.structs.replace(ctx.state, holds=remaining)
-    operations: list[commands.Operation] = [put]
+    operations = [put, *await _record_ended_freezes(ctx, (one for one in current if one.subject in replaced))]
     if (target := _target_with_freezes(ctx, remaining)) is not None:
         after = msgspec.structs.replace(after, content=after.content.with_object(target))
         operations.append(commands.put(keys.TARGET, target.raw))

@@ -49,9 +49,11 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
 
 async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisions.OfferedRevision) -> None:
-    """Store the freezes that only a late site knows. Each target is read once, so that an operator can thaw the sites."""
+    """Store the freezes that only a late site knows. A target that is older than one which has been read may list a
+    freeze that had ended before the recovery.
+    """
     target, seen = offered.content.target, ctx.component(_RestoredTargets)
-    if target is not None and target.content.serial not in seen:
+    if target is not None and all(target.content.serial > serial for serial in seen):
         await hold_verbs.restore(
             ctx, recovered_limits.freezes_in_target(target.content, (), ctx.clock.wall())
         )

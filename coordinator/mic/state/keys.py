@@ -34,6 +34,8 @@ PREPARATIONS = b"/private/preparations"
 """The key for the recent preparations and withdrawals, which are kept to detect repeated requests."""
 HOLDS = b"/private/holds"
 """The key for the maintenance periods and freezes. Release 0.1.0 ignores this key."""
+ENDED_FREEZES = b"/private/ended-freezes"
+"""The key for the freezes that operators have ended or replaced after a recovery. Releases before 0.7.0 ignore this key."""
 ROLLOUT = b"/private/rollout"
 """The key for the most recent rollout that was more than a plain apply.
 
