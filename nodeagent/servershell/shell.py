@@ -166,7 +166,7 @@ class ServerShell:
         self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
         self._timed = timed.TimedAgent(self.machine)
         self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
-        needs = server_needs.Tracker(place.layout.nodes, self.machine)
+        needs = server_needs.Tracker(place.layout.nodes, self.machine, env.clock.monotonic)
         self._releases = releases.ArtifactDownloader(place.layout, self.machine, needs, env, self.driver.feed)
         self._prepared_checks = prepared_checks.PreparedChecks()
         self._upgrader = (

@@ -2,7 +2,8 @@
 
 import contextlib
 import pathlib
-from collections.abc import Container
+import time
+from collections.abc import Callable, Container, Mapping
 
 import anyio.to_thread
 import msgspec
@@ -13,14 +14,42 @@ from coordinator.propagation import needs
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import core
 
+DOCUMENT_S = 600.0  # for the document of a revision to cross a slow line
+
+_Key = tuple[names.Digest, names.ServerName]
+
+
+class KnownItems:
+    """The artifacts and secrets of the revisions that the target names.
+
+    A staged release gets a new document whenever a change passes it, and must keep its items until that document has
+    arrived. They are not kept for ever, because a full disk may be what holds up the document.
+    """
+
+    def __init__(self) -> None:
+        self.by_document: dict[_Key, needs.ArtifactsAndSecrets] = {}
+        self._incomplete_since: float | None = None
+
+    def update(self, named: Mapping[_Key, needs.ArtifactsAndSecrets | None], now: float) -> None:
+        """Follow a target. In `named`, None stands for a document that has not arrived."""
+        if None not in named.values():
+            self._incomplete_since = None
+        elif self._incomplete_since is None:
+            self._incomplete_since = now
+        if self._incomplete_since is None or now >= self._incomplete_since + DOCUMENT_S:
+            self.by_document = {}
+        self.by_document |= {key: items for key, items in named.items() if items is not None}
+
 
 class Tracker:
     """Tells the tasks that fetch artifacts and secrets what this server needs. Each document is expanded only once."""
 
-    def __init__(self, nodes: pathlib.Path, shell: core.Shell) -> None:
+    def __init__(
+        self, nodes: pathlib.Path, shell: core.Shell, monotonic: Callable[[], float] = time.monotonic
+    ) -> None:
         """Create the tracker. `nodes` is the directory that holds the directories of the worker processes."""
-        self._nodes, self._shell = nodes, shell
-        self._items: dict[tuple[names.Digest, names.ServerName], needs.ArtifactsAndSecrets] = {}
+        self._nodes, self._shell, self._monotonic = nodes, shell, monotonic
+        self._items = KnownItems()
 
     @property
     def roles(self) -> frozenset[str]:
@@ -44,9 +73,9 @@ class Tracker:
             return None
         named = needs.revisions(target.content, target.content.active.digest, own.site)
         keys = [(digest, own.name) for digest in named]
-        found = {key: self._items.get(key) or self._read_document(key[0], own) for key in keys}
-        self._items = {key: items for key, items in found.items() if items is not None}
-        documents = {digest: items for (digest, _), items in self._items.items()}
+        found = {key: self._items.by_document.get(key) or self._read_document(key[0], own) for key in keys}
+        self._items.update(found, self._monotonic())
+        documents = {digest: items for (digest, _), items in self._items.by_document.items()}
         for digest in set(shell.revisions.digests.values()).difference(named):
             if (items := self._items_still_in_use(digest, own)) is not None:
                 documents[digest] = items

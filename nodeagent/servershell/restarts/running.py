@@ -284,7 +284,7 @@ class RevisionTracker:
         is_in_transit = self._awaits_document(own) or (
             wanted.digest == self.content.digest and self.lacks_prepared(own)
         )
-        if is_divided and waiting is not None and is_in_transit:
+        if is_divided and waiting is not None and is_in_transit and not self._has_window_ended(own, wanted):
             return
         before, self._change = self._change, self._change_fingerprint(own, wanted) if is_divided else None
         is_renumbered = is_divided and waiting is not None and before == self._change
@@ -294,6 +294,15 @@ class RevisionTracker:
         if is_renumbered and schedule is not None:
             self.deferral.renumber(schedule)
         self.deferral.set_schedule(schedule, now)
+
+    def _has_window_ended(self, own: objects.Admission | None, wanted: mirror.Content) -> bool:
+        """Return whether the server still waits for a window that the revision in transit no longer has."""
+        wait, target = self.deferral.wait, None if wanted.target is None else self.view(wanted.target.content)
+        if own is None or target is None or wait is None or wait.reason is not restarts.Reason.WINDOW:
+            return False
+        move = self._switch_to(target, wanted.with_running(target.prepared))
+        owed = None if move is None else move.conditions(own.name)
+        return owed is not None and not owed.period
 
     def _change_fingerprint(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
         site = (
