@@ -151,6 +151,10 @@ def _apply_for_the_last_time(world):
         if (version := int(world.document["variables"]["version"])) not in world.releases:
             world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)
+    if world.chain.applications and "already scheduled" in result.errors + result.output:
+        changes.hurry(
+            world, "resume --now"
+        )  # P14: a change does not hurry the release of another application
 
 
 def _waiting_without_reason(world):

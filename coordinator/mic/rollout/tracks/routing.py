@@ -193,15 +193,20 @@ def concurrent_rollouts(ctx: context.RequestContext, applications: Collection[st
 def _parts_ending_replaced_rollouts(
     ctx: context.RequestContext, part: ReleasePart, active: _Prepared
 ) -> Iterable[ReleasePart]:
-    """Yield the parts with which `--replace` ends the rollouts of single applications before a joint change."""
-    if part.change.options.replace:
-        for name, record in concurrent_rollouts(part.ctx, part.change.applications).items():
-            if not record.is_replaceable:
-                yield ReleasePart(
-                    tracks.context_for_track(ctx, name),
-                    request.replacement_request(part.change, name),
-                    active,
-                )
+    """Yield the parts with which `--replace` ends the rollouts and the halted releases of single applications before a
+    change on the joint track.
+    """
+    change = part.change
+    if not change.options.replace or part.ctx.track != tracks.JOINT:
+        return
+    for name, latest in ctx.root.state.application_rollouts.items():
+        is_running = latest.in_progress is not None and not latest.in_progress.is_replaceable
+        if name in (change.applications or (name,)) and (
+            is_running or any(one.is_halted for one in latest.owed)
+        ):
+            yield ReleasePart(
+                tracks.context_for_track(ctx, name), request.replacement_request(change, name), active
+            )
 
 
 async def _without_staged(
