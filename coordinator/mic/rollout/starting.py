@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator.apitypes import base, forecast_text
 from coordinator.apitypes import forecast as forecast_types
-from coordinator.config import topology
+from coordinator.config import expansion, topology
 from coordinator.config.changes import rendering, transition
 from coordinator.mic.config import (
     document_source,
@@ -21,7 +21,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import engine, owed_records, transaction, undo_notes
 from coordinator.mic.rollout.planning import conditions, guards, strategy
 from coordinator.mic.rollout.reports import forecast
-from coordinator.mic.rollout.tracks import composition, request, write_back
+from coordinator.mic.rollout.tracks import composition, request, scopes, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.propagation.protocol import restarts
 from coordinator.support import trace_context, wording
@@ -92,6 +92,8 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
         return BuiltChange(txn, await _join_running_rollout(txn, running, proposal))
     if proposal.is_unchanged:
         return BuiltChange(txn, _repeat_active_document(txn, proposal))
+    if not proposal.policy.is_plain:
+        await engine.protect_due_references(txn)
     if proposal.passes:
         return BuiltChange(txn, await _pass_rollout(txn, proposal, revision))
     if running is not None and proposal.replaces and running.activated:
@@ -262,6 +264,45 @@ async def _join_running_rollout(
         else (f"{guards.describe(record)} continues, and its result includes this change",),
         traceparent=trace_context.rollout_header(proposal.caller.trace, txn.state.rollout),
         migration=record.id if is_goal else "",
+    )
+
+
+async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+    """Return whether a change replaces an active, unconfirmed revision, but would leave that revision in force without
+    its deadline: on the servers that wait for their stage or window, or as the revision to which a revert returns.
+    """
+    record, policy = proposal.running, proposal.policy
+    if record is None or not (record.activated and record.awaits_confirmation) or record.migration:
+        return False
+    if proposal.is_unchanged or not proposal.ends_rollout or not record.previous.revision:
+        return False
+    if policy.confirm_s or proposal.request.prepare_only:
+        return True
+    if policy.is_plain and not (policy.skip_frozen or proposal.migration_steps):
+        return False
+    scope = await scopes.of_revision(ctx, record.own_revision)
+    expanded = await planning.run_in_thread_if_large(
+        proposal.document, expansion.expand, proposal.document.document
+    )
+    return scope is None or bool(scope.servers_losing_values(ctx.state.expanded, expanded))
+
+
+async def abort_unconfirmed(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
+    """Build the transaction that undoes the unconfirmed revision ahead of the change that replaces it."""
+    record, caller = proposal.running, proposal.caller
+    assert record is not None
+    txn = transaction.Transaction(ctx, msgspec.structs.replace(caller, request=""))
+    txn.save(await engine.revert(txn, record, f"replaced by a change from {caller.name}", engine.ABORTED))
+    # With an entry of its own, the undo keeps the replicas of the next change up, and does not wait for its window.
+    scope = await scopes.of_revision(ctx, record.own_revision)
+    affected = ctx.state.document.servers if scope is None else scope.servers
+    strictest = max(record.policy, proposal.policy, key=lambda one: one.keep)
+    engine.hurry_servers(txn, affected, strictest, restarts.REVERT)
+    state, text = txn.state, f"revision {record.version.revision} is not confirmed, so it is undone first"
+    predicted = undo_notes.add_abort_note(ctx, await forecast.predict_for_transaction(txn), record, state)
+    response = base.Applied(state.version, state.content.digest, state.rollout, False, forecast=predicted)
+    return BuiltChange(
+        txn, msgspec.structs.replace(response, plan_text=forecast_text.append_forecast(text, predicted))
     )
 
 

@@ -129,10 +129,53 @@ async def _submit(
             if document is None:
                 change, document = await _document_from_history(ctx, change)
             change = await _check_and_drop_base(ctx, caller, change, document)
-            response = await _start_releases(ctx, caller, await routing.parts(ctx, caller, change, document))
+            response = await _start_change(ctx, caller, change, document)
         if not change.dry_run:
             idempotency.cache_response(ctx, caller, response)
         return response
+
+
+async def _start_change(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+) -> base.Applied:
+    """Start a change. If it must first undo an unconfirmed revision, it is checked before the undo, and planned again
+    after it.
+    """
+    parts = await routing.parts(ctx, caller, change, document)
+    if (undo := await _undo_before(caller, parts[-1])) is None:
+        return await _start_releases(ctx, caller, parts)
+    response = await _start_releases(ctx, caller, [_as_dry_run(one) for one in parts])
+    if not change.dry_run:
+        await undo.txn.commit()
+        change = _without_expected_base(change)
+        try:
+            response = await _start_releases(ctx, caller, await routing.parts(ctx, caller, change, document))
+        except errors.TiercastError as error:
+            error.message += "; the unconfirmed change has been undone nevertheless"
+            raise
+    text, predicted = combined_responses.after_undo(undo.response, response.plan_text, response.forecast)
+    return msgspec.structs.replace(response, plan_text=text, forecast=predicted)
+
+
+async def _undo_before(caller: context.Caller, part: routing.ReleasePart) -> starting.BuiltChange | None:
+    """Return the undo of the unconfirmed revision that a change replaces, if the change needs one."""
+    record = part.ctx.state.latest_rollout.in_progress
+    if not (part.change.options.replace and record is not None and record.awaits_confirmation):
+        return None
+    proposal = await proposing.propose(part.ctx, caller, part.change, part.document)
+    is_needed = await starting.must_abort_unconfirmed(part.ctx, proposal)
+    return await starting.abort_unconfirmed(part.ctx, proposal) if is_needed else None
+
+
+def _as_dry_run(part: routing.ReleasePart) -> routing.ReleasePart:
+    return msgspec.structs.replace(part, change=msgspec.structs.replace(part.change, dry_run=True))
+
+
+def _without_expected_base(change: request.ChangeRequest) -> request.ChangeRequest:
+    return msgspec.structs.replace(change, if_revision=0, if_generation=0, if_digest="", if_base_digest="")
 
 
 async def _start_releases(
@@ -144,11 +187,7 @@ async def _start_releases(
     await _check_shared_windows(ctx, caller, parts)
     if len(parts) == 1:
         return await _start(caller, parts[0])
-    trials = (
-        msgspec.structs.replace(one, change=msgspec.structs.replace(one.change, dry_run=True))
-        for one in parts
-    )
-    responses = [await _start(caller, one) for one in trials]
+    responses = [await _start(caller, _as_dry_run(one)) for one in parts]
     if parts[0].change.dry_run:
         return combined_responses.combine_applied(responses)
     active, responses = await secret_pins.active_document(ctx), []
@@ -227,7 +266,7 @@ async def _check_and_drop_base(
     guards.check_base(
         ctx, expected, await _pinned_digest(ctx, caller, change, document) if change.if_digest else ""
     )
-    return msgspec.structs.replace(change, if_revision=0, if_generation=0, if_digest="", if_base_digest="")
+    return _without_expected_base(change)
 
 
 async def _pinned_digest(
@@ -273,6 +312,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         parts = await routing.parts(ctx, caller, change, document)
         plans = [await _plan(caller, part, arguments) for part in parts]
     await _check_shared_windows(ctx, caller, parts)
+    if undo := await _undo_before(caller, parts[-1]):
+        text, predicted = combined_responses.after_undo(undo.response, plans[-1].text, plans[-1].forecast)
+        plans[-1] = msgspec.structs.replace(plans[-1], text=text, forecast=predicted)
     if not tracks.application_names(ctx.state):
         return plans[0]
     planned = plans[0]

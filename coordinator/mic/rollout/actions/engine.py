@@ -15,7 +15,7 @@ from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout.actions import transaction, undo_notes
@@ -26,6 +26,7 @@ from coordinator.mic.rollout.planning import (
     policy_inputs,
     replicas,
     returns,
+    shared_windows,
     strategy,
     withdrawn_changes,
 )
@@ -155,6 +156,19 @@ def hurry_servers(
         in_turn = objects.RestartConditions("", policy.keep, policy.keep_per, kind)
         ids = (server for server, entry in txn.ctx.convergence.targets.items() if entry.name in everyone)
         _add_pending(txn, objects.PendingChange(txn.state.last_change.revision, in_turn), ids)
+
+
+async def protect_due_references(txn: transaction.Transaction) -> None:
+    """Keep the release that is about to begin from delaying one side of a new address or port; see `shared_windows`."""
+    ctx, urgent = txn.ctx, objects.RestartConditions(kind=restarts.URGENT)
+    for name, servers in sorted((await shared_windows.servers_due_to_switch(ctx)).items()):
+        revision = tracks.context_for_track(ctx, name).state.last_change.revision
+        change = objects.PendingChange(
+            revision, urgent, application=name if len(ctx.applications) > 1 else ""
+        )
+        _add_pending(
+            txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers)
+        )
 
 
 def _canary_may_run_revision(

@@ -1,7 +1,8 @@
 """Keeps two applications in one window while a new address or port, which one of them calls, is still waiting.
 
 `windows.check_references` gives such a change one window. Each application keeps its own list of pending changes,
-though, so a later change of only one of them could give that application another window, or none.
+though, so a later change of only one of them could give that application another window, or none. Such a change is
+rejected. If the new value waits for no window, it becomes an urgent fix instead, which no later release postpones.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -14,7 +15,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, windows
-from coordinator.mic.rollout.tracks import request
+from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.propagation.protocol import objects, restarts
 
 _Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
@@ -39,12 +40,57 @@ class Call(msgspec.Struct, frozen=True):
     value: str
 
 
+class _References:
+    """Reads the values of references from stored revisions, and expands each revision once."""
+
+    def __init__(self, ctx: context.RequestContext) -> None:
+        self._ctx = ctx
+        self._loaded: dict[int, expansion.Expanded | None] = {ctx.state.version.revision: ctx.state.expanded}
+
+    async def value_in(self, revision: int, role: names.RoleName, reference: str) -> str | None:
+        if revision not in self._loaded:
+            document = await self._ctx.document(revision)
+            self._loaded[revision] = (
+                None
+                if document is None
+                else await plan.run_in_thread_if_large(self._ctx.state, expansion.expand, document)
+            )
+        return _value(self._loaded[revision], role, reference)
+
+
+async def servers_due_to_switch(ctx: context.RequestContext) -> dict[str, set[names.ServerName]]:
+    """For each application of a view, return the servers that have yet to start their side of a new address or port
+    between applications, although neither a window nor a pause delays them. Such a server is usually offline.
+    """
+    result: dict[str, set[names.ServerName]] = {}
+    servers = {entry.name: server for server, entry in ctx.convergence.targets.items() if ctx.applications}
+    stored = _References(ctx)
+    for role, reference, called in _references_between_applications(ctx.state.expanded) if servers else ():
+        for side in (role, called):
+            application = applications.of_role(ctx.state.document, side.name)
+            if application not in ctx.applications or side.server is None or side.server not in servers:
+                continue
+            own, server = tracks.context_for_track(ctx, application), servers[side.server]
+            running = pending.running_revision(own, server)
+            if 0 < running < own.state.last_change.revision and not _is_delayed(own, server):
+                value = await stored.value_in(running, role.name, reference)
+                if value not in {None, role.references[reference]}:
+                    result.setdefault(application, set()).add(side.server)
+    return result
+
+
+def _is_delayed(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    restart, settings = pending.restart_of(ctx, server), write_back.target_of(ctx.state).restart_policy
+    holds = (tracks.held_by_other_track(ctx), (settings or objects.RestartPolicy("")).hold)
+    return restart is not None and bool(restart.conditions.period or any(one.halts(server) for one in holds))
+
+
 async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
     """Return the references between applications whose new value is still waiting on both sides."""
     if not (ctx.state.document.applications and pending.has_pending_restarts(ctx)):
         return []
     servers = {entry.name: server for server, entry in ctx.convergence.targets.items()}
-    loaded: dict[int, expansion.Expanded | None] = {ctx.state.version.revision: ctx.state.expanded}
+    value_in = _References(ctx).value_in
 
     def waiting(placed: expansion.PlacedRole) -> WaitingRole | None:
         application = applications.of_role(ctx.state.document, placed.name)
@@ -56,16 +102,6 @@ async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
         ):
             return None
         return WaitingRole(placed, application, pending.running_revision(own, server), restart)
-
-    async def value_in(revision: int, role: names.RoleName, reference: str) -> str | None:
-        if revision not in loaded:
-            document = await ctx.document(revision)
-            loaded[revision] = (
-                None
-                if document is None
-                else await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
-            )
-        return _value(loaded[revision], role, reference)
 
     calls = []
     for role, reference, called in _references_between_applications(ctx.state.expanded):

@@ -35,6 +35,16 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
     )
 
 
+def after_undo(
+    undo: base.Applied, text: str, predicted: forecast.Forecast | None
+) -> tuple[str, forecast.Forecast | None]:
+    """Return the text and the forecast of a change, preceded by those of the undo that the change needs first."""
+    if predicted is not None and undo.forecast is not None:
+        returning = (group for group in undo.forecast.restarts if group.cause == forecast.CHANGE)
+        predicted = msgspec.structs.replace(predicted, restarts=(*returning, *predicted.restarts))
+    return f"{undo.plan_text}\n{text}", predicted
+
+
 def _text(parts: Iterable[tuple[Sequence[str], str]]) -> str:
     return "\n".join(f"{_heading(names)}\n{text.rstrip()}\n" for names, text in parts)
 
