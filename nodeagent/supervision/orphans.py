@@ -11,13 +11,14 @@ No single method finds every process, so several methods are combined:
 
 The server agent calls `kill_all` before it starts a worker process and after that process has exited. A worker process
 calls `kill_all` before it starts a program. Only processes that belong to the worker process in the given directory are
-signalled.
+signalled. A command that was started with `spared` is not a leftover of its role while it runs.
 """
 
 import contextlib
 import os
 import pathlib
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 
 import anyio
 import anyio.lowlevel
@@ -38,6 +39,8 @@ ASK_FIRST_S, ASK_SLOWEST_S = 0.02, 0.5  # between two searches, each of which re
 GONE_WITHIN_S = 0.5  # per round; the longest time that the caller waits
 _PRIVATE_TMP = ".private-tmp"
 _LOG = logs.Log("process")
+_spared_sessions: set[int] = set()
+_spared_lock = threading.Lock()  # a search in another thread may see a command before `spawn` has returned
 
 
 def marker_variables(directory: pathlib.Path, role: str = "") -> dict[str, str]:
@@ -46,6 +49,28 @@ def marker_variables(directory: pathlib.Path, role: str = "") -> dict[str, str]:
     """
     variables = {MARK: str(directory.resolve())}
     return {**variables, ROLE_MARK: role} if role else variables
+
+
+@contextlib.contextmanager
+def spared(spawn: Callable[[], effects.ProcessId]) -> Iterator[effects.ProcessId]:
+    """Start a command, and hide its processes from this process's searches for a role until the context ends."""
+    with _spared_lock:
+        process = spawn()
+        _spared_sessions.add(process.pid)
+    try:
+        yield process
+    finally:
+        with _spared_lock:
+            _spared_sessions.discard(process.pid)
+
+
+def _spared_processes(processes: list[procfs.Stat]) -> set[effects.ProcessId]:
+    with _spared_lock:
+        sessions = frozenset(_spared_sessions)
+    members = [stat for stat in processes if stat.pid in sessions or stat.session in sessions]
+    return process_tree.descendants([stat.pid for stat in members], processes).union(
+        map(process_tree.identify, members)
+    )
 
 
 def record_main_process(directory: pathlib.Path, role: str, process: effects.ProcessId) -> None:
@@ -102,6 +127,8 @@ def find_processes(directory: pathlib.Path, role: str | None = None) -> tuple[ef
             unmarked.append(stat)
     result.update(_unmarked_orphans(directory, role, unmarked))
     result.update(process_tree.descendants([process.pid for process in result], all_processes))
+    if role is not None:
+        result -= _spared_processes(all_processes)
     rest = sorted(result - workers, key=lambda process: process.pid)
     return (*sorted(workers, key=lambda process: process.pid), *rest)
 

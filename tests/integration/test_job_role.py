@@ -160,3 +160,21 @@ async def test_a_job_whose_worker_was_dormant_keeps_its_parameters_if_a_change_i
         request = job_folder.Request(1, f"{1:016x}", job_messages.REQUEST)
         await conditions.eventually(lambda: folder.submit(request) == "")
         assert (await result_of(folder, 1)).output == "old\n"
+
+
+@asynchronous
+async def test_the_end_of_a_run_does_not_stop_the_check_of_a_change(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    script = "touch running; until test -e checking; do sleep 0.01; done"
+    check = ["sh", "-c", "touch checking; until test -e gate; do sleep 0.01; done"]
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job(script))
+        await node.reaches("ready")
+        submit(folder, 1)
+        await conditions.eventually((node.state_of("backup") / "running").exists)
+        node.take(job("echo new", check=check))
+        assert (await result_of(folder, 1)).run.result == "succeeded"
+        (node.state_of("backup") / "gate").touch()
+        await node.reaches("ready")
+        submit(folder, 2)
+        assert (await result_of(folder, 2)).output == "new\n"

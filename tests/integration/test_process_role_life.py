@@ -72,6 +72,18 @@ async def test_new_files_are_judged_beside_the_old_ones_which_stay(tmp_path: pat
 
 
 @asynchronous
+async def test_a_crash_of_the_program_does_not_stop_the_check_of_a_change(tmp_path: pathlib.Path) -> None:
+    crashes = "until test -e checking; do sleep 0.01; done; exit 1"
+    check = ["sh", "-c", "touch checking; until test -e cleaned; do sleep 0.01; done"]
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(sh(crashes, post_stop=["touch", "cleaned"]))
+        await node.reaches("ready")
+        node.take(sh("touch repaired; exec sleep 1000", check=check))
+        await conditions.eventually((node.state_of("web1") / "repaired").exists)
+        assert not [ack for ack in node.acks if ack.code == "check_failed"]
+
+
+@asynchronous
 async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_otherwise(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,5 +1,7 @@
 """Runs an auxiliary command, such as a probe or a check, and returns the end of its output instead of logging it."""
 
+import contextlib
+import functools
 import os
 from collections.abc import Awaitable, Callable
 
@@ -9,7 +11,7 @@ import msgspec
 from coordinator import effects
 from coordinator.host import ticks
 from coordinator.support import masking
-from nodeagent.supervision import machine
+from nodeagent.supervision import machine, orphans
 
 KEPT_BYTES = 2000
 READ_BYTES = 65536  # also kept until the end, so that secrets are masked before the output is cut
@@ -37,14 +39,19 @@ class Outcome(msgspec.Struct, frozen=True):
 Runner = Callable[[effects.Launcher, effects.Command, float], Awaitable[Outcome]]
 
 
-async def run(launcher: effects.Launcher, command: effects.Command, within_s: float) -> Outcome:
+async def run(
+    launcher: effects.Launcher, command: effects.Command, within_s: float, *, outlives_program: bool = False
+) -> Outcome:
     """Run the command, and return once all of its processes have exited. Raises `OSError` if it cannot be
-    started.
+    started. With `outlives_program`, the clean-up after a run of the role's program does not stop the command.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-    with os.fdopen(reading, "rb", buffering=0):
+    spawn = functools.partial(
+        launcher.spawn, msgspec.structs.replace(command, log_path=f"/proc/self/fd/{writing}")
+    )
+    with os.fdopen(reading, "rb", buffering=0), contextlib.ExitStack() as stack:
         try:
-            process = launcher.spawn(msgspec.structs.replace(command, log_path=f"/proc/self/fd/{writing}"))
+            process = stack.enter_context(orphans.spared(spawn)) if outlives_program else spawn()
         finally:
             os.close(writing)
         output, status, silent = bytearray(), None, anyio.Event()

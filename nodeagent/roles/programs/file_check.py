@@ -25,7 +25,7 @@ async def validate_files(wanted: program.Program, within_s: float = CHECK_TIMEOU
         wanted.chown(place)
         wanted.make_files_reachable(place)
         command = wanted.command(wanted.params.check, place)
-        outcome = await captured.run(wanted.context.launcher, command, within_s)
+        outcome = await captured.run(wanted.context.launcher, command, within_s, outlives_program=True)
     if not outcome.is_success:
         text = outcome.describe(command.argv[0], within_s).replace(str(place), str(wanted.files.directory))
         raise role.RoleRefusedError("check_failed", text)
