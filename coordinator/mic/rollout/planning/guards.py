@@ -69,6 +69,8 @@ def run_as_warnings(
         except errors.TiercastError as error:
             if guard.in_plan is None:
                 raise
+            if isinstance(error, request.RuleViolationError) and not proposal.migration_steps:
+                break  # the remaining checks would judge a migration that is impossible, and hide the cause
             if guard.in_plan:
                 rejections.append(transition.RuleWarning(guard.in_plan, f"{error.message}; {error.hint}"))
     return tuple(rejections)
