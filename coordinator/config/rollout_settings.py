@@ -2,7 +2,8 @@
 
 Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `for_older_servers` therefore moves the
 newer rollout settings into site labels, which every release accepts. Read them with `of_document` and `zone_name`,
-never from the fields of the document.
+never from the fields of the document. The setting `replace` is not stored at all, because only the request that
+contains it needs it; see `application_sections.replaces_releases`.
 """
 
 import datetime as dt
@@ -135,6 +136,7 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
     keys are moved into site labels. `has_keep` says whether the user has written the key `keep`, which the model
     cannot show if the key has its default value.
     """
+    document = _without_replace(document)
     rollout, sites = document.rollout, dict(document.sites)
     for name, site in document.sites.items():
         if site.timezone or site.bandwidth:
@@ -142,7 +144,7 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
             labels = {**site.labels, **{label: value for label, value in moved.items() if value}}
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
-    if rollout is not None and master is not None and _uses_newer_settings(rollout) and not rollout.replace:
+    if rollout is not None and master is not None and _uses_newer_settings(rollout):
         stated = {"keep": rollout.keep} if has_keep and has_only_auto_revert(rollout) else {}
         text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
         labels = {**sites[master].labels, ROLLOUT_LABEL: text}
@@ -150,6 +152,20 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
     if sites == document.sites:
         return document
     return msgspec.structs.replace(document, sites=sites, rollout=rollout)
+
+
+def _without_replace(document: model.Document) -> model.Document:
+    replace = msgspec.structs.replace
+    changed = {
+        name: replace(one, rollout=replace(one.rollout, replace=False))
+        for name, one in document.applications.items()
+        if one.rollout and one.rollout.replace
+    }
+    if changed:
+        document = replace(document, applications={**document.applications, **changed})
+    if document.rollout and document.rollout.replace:
+        document = replace(document, rollout=replace(document.rollout, replace=False))
+    return document
 
 
 def _uses_newer_settings(rollout: model.Rollout) -> bool:

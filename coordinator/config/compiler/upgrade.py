@@ -15,7 +15,9 @@ from coordinator.config import expansion, model, references
 from coordinator.config.compiler import parameters, placeholders, source
 
 _ROLLOUT_DEFAULTS = {
-    key: value for key, value in msgspec.structs.asdict(model.Rollout()).items() if key != "window"
+    key: value
+    for key, value in msgspec.structs.asdict(model.Rollout()).items()
+    if key not in {"window", "replace"}  # a flat document stores neither in an application's `rollout`
 }
 
 

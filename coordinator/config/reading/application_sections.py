@@ -41,6 +41,12 @@ def declared_grants(files: _Files) -> grants.Grants:
     return result
 
 
+def replaces_releases(files: _Files, names: Collection[str]) -> bool:
+    """Return whether `rollout.replace` is on for all of these applications or, if there are none, for the document."""
+    settings = section_index.build(tuple(files)).replace_settings
+    return all(settings.get(name, settings.get("", False)) for name in names or ("",))
+
+
 def changed_applications(one: _Files, other: _Files) -> frozenset[str]:
     """Return the applications whose sections differ in content, and `default` if anything else differs in content."""
     old, new = section_index.build(tuple(one)), section_index.build(tuple(other))

@@ -63,6 +63,8 @@ class Index(msgspec.Struct, frozen=True):
     """The digest of the content outside the sections."""
     grants: Any = None
     """The plain data under the key `grants`."""
+    replace_settings: Mapping[str, bool] = {}
+    """The `rollout.replace` of each application that sets it. The document's own setting has the empty name."""
 
     def piece_of(self, name: str) -> YamlDocumentEntry | None:
         return next((piece for piece in self.pieces if name in piece.sections), None)
@@ -112,7 +114,15 @@ def build(files: Files) -> Index:
     whole = join_data(part for _, _, part in parsed)
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
-    return Index(tuple(itertools.starmap(_piece, parsed)), sections, _digest(rest), plain.get("grants"))
+    pieces = tuple(itertools.starmap(_piece, parsed))
+    return Index(pieces, sections, _digest(rest), plain.get("grants"), dict(_replace_settings(plain)))
+
+
+def _replace_settings(plain: Mapping[str, Any]) -> Iterator[tuple[str, bool]]:
+    for name, section in (("", plain), *(plain.get(KEY) or {}).items()):
+        rollout = section.get("rollout") if isinstance(section, Mapping) else None
+        if isinstance(rollout, Mapping) and isinstance(value := rollout.get("replace"), bool):
+            yield name, value
 
 
 def at_position(finding: findings.Finding, position: positions.Position) -> findings.Finding:

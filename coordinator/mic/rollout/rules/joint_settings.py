@@ -58,7 +58,6 @@ def combine(sections: _Sections, members: Sequence[cohorts.AffectedServer]) -> C
         by="site" if by_site else "server",
         keep_per=keep_per,
         auto_revert=any(one.auto_revert for one in sections.values()),
-        replace=all(one.replace for one in sections.values()),
     )
     return Combination(section, contradictions)
 

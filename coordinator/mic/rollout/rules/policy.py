@@ -196,11 +196,7 @@ def resolve(
             "window": window.origin,
             "confirm": PolicyValueSource.OPTION if options.confirm_s else PolicyValueSource.DEFAULT,
             "auto_revert": auto_revert.origin,
-            **(
-                {"replace": PolicyValueSource.DOCUMENT}
-                if situation.replaces_release and given.section.replace
-                else {}
-            ),
+            **({"replace": PolicyValueSource.DOCUMENT} if situation.replaces_release else {}),
         },
     )
 

@@ -4,11 +4,13 @@ release, and a newer release replaces it if the document allows that. `overtakin
 
 from collections.abc import Collection
 
+import anyio.to_thread
 import msgspec
 
 from coordinator import names
 from coordinator.config import applications, expansion, model, release_labels, rollout_settings
 from coordinator.config.changes import diff
+from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
@@ -229,7 +231,8 @@ async def replaces_release(
     owners = set(composition.release_applications(ctx, record))
     if not owners.issubset(change.applications) or (change.application and owners != {change.application}):
         return False
-    if not all(rollout_settings.of_application(requested.document, name).replace for name in owners or ("",)):
+    files = [(file.name, file.text) for file in requested.texts]
+    if not await anyio.to_thread.run_sync(application_sections.replaces_releases, files, owners):
         return False
     if (release := await _load_release(ctx, record)) is None or await _rotated_secrets(ctx, release):
         return False
