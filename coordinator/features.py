@@ -124,7 +124,7 @@ IN_DOCUMENTS: Final = (
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
     *keys(4, "Site.timezone", "Site.bandwidth"),
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
-    *keys(8, "Rollout.replace"),  # it stays in the section, because an older server would ignore the whole label
+    *keys(8, "Rollout.replace"),  # no server receives it either; see `IN_SOURCES`
     *parameters(5, "process", "restart_when", readers=_SERVED),
     *parameters(5, "job", "restart_when"),
     *keys(7, "Document.applications", "Application.templates", "Application.rollout", "Application.window"),
@@ -159,6 +159,10 @@ _NEW_COUNT = r'^(0$|")'
 IN_SOURCES: Final = (
     Feature(8, "key", "grants", _COMPILED),
     Feature(8, "key", "applications.*.templates.*.runs_with", _COMPILED),
+    Feature(8, "key", "templates.*.runs_with", _COMPILED),
+    Feature(8, "key", "rollout.replace", _COMPILED),
+    Feature(8, "key", "applications.*.rollout.replace", _COMPILED),
+    Feature(8, "key", "notify.*.insecure_skip_verify", _COMPILED, "^false$"),  # see also `UNVERIFIED_MAIL`
     Feature(8, "key", "roles.*.count", _COMPILED, _NEW_COUNT),
     Feature(8, "key", "sites.*.roles.*.count", _COMPILED, _NEW_COUNT),
     Feature(8, "key", "site_templates.*.roles.*.count", _COMPILED, _NEW_COUNT),

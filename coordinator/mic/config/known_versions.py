@@ -2,16 +2,20 @@
 those versions (rule D13). An offline server counts with the versions that it last reported.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+
+import anyio.to_thread
 
 from coordinator import errors, features, names
-from coordinator.config import maintenance_windows, topology
+from coordinator.config import core_params, maintenance_windows, topology
 from coordinator.config.changes import diff, transition
+from coordinator.config.reading import section_index
 from coordinator.config.rules import versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.state import rollout_record
+from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import messages, restarts
+from coordinator.support import wording
 
 
 def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
@@ -84,6 +88,39 @@ def outdated_offline_warnings(
 
 def _format_version_requirement(feature: features.Feature) -> str:
     return f"{feature.name} needs version {features.RELEASES[feature.since]}"
+
+
+def newer_source_keys(texts: Sequence[records.Text], protocol: int) -> list[features.Feature]:
+    """Return the keys in a document's files that a coordinator of this protocol cannot compile. Call it in a thread."""
+    parts = section_index.parts(tuple((text.name, text.text) for text in texts))
+    return sorted(
+        {one for _, _, part in parts for one in features.newer_source_keys(part.value, protocol)},
+        key=lambda one: one.name,
+    )
+
+
+async def source_warnings(
+    ctx: context.RequestContext, texts: Sequence[records.Text]
+) -> tuple[transition.RuleWarning, ...]:
+    """Return a warning if a coordinator that may become the leader cannot compile a document's files."""
+    known = outdated_servers(ctx)
+    protocols = {
+        server: protocol
+        for server, protocol, node in versions.outdated_components(ctx.root.state.expanded, known)
+        if protocol < messages.PROTOCOL and node and any(one.type == core_params.MIC for one in node.roles)
+    }
+    if not protocols:
+        return ()
+    used = await anyio.to_thread.run_sync(newer_source_keys, texts, min(protocols.values()))
+    if not used:
+        return ()
+    servers = [server for server, protocol in protocols.items() if protocol < max(one.since for one in used)]
+    message = (
+        f"the older coordinator on {versions.format_servers(servers, known)} cannot compile "
+        f"{wording.listing(one.name for one in used)}, so it rejects these files and every `apply --app` "
+        "while it is the leader; upgrade it"
+    )
+    return (transition.RuleWarning("D13", message),)
 
 
 def check_rollout(

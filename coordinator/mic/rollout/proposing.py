@@ -177,6 +177,7 @@ async def _add_context_warnings(
     if change_plan.verdict != "unchanged":
         warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (
+        *await known_versions.source_warnings(ctx, document.texts),
         *backlogs.removal_warnings(ctx, document.document),
         *routing.joint_warnings(ctx, change, change_plan),
     )

@@ -7,10 +7,9 @@ import anyio.to_thread
 from coordinator import features, names
 from coordinator.apitypes import compatibility
 from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
-from coordinator.config.reading import section_index
 from coordinator.config.rules import versions
 from coordinator.domains import accounts, scopes, sso
-from coordinator.mic.config import kept_source, plan
+from coordinator.mic.config import kept_source, known_versions, plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout.planning import guards
@@ -68,21 +67,13 @@ async def unreadable_data(
         yield obstacle
     source = await kept_source.current(ctx)
     if kept_source.is_source(source):
-        for feature in await anyio.to_thread.run_sync(_newer_source_keys, source, protocol):
+        for feature in await anyio.to_thread.run_sync(known_versions.newer_source_keys, source, protocol):
             what = "a value of the key" if feature.matching else "the key"
             message = f"the source of the active document uses {what} {feature.name}, which the release cannot compile"
             yield Obstacle("document", message, "remove it, and apply the document")
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
-
-
-def _newer_source_keys(texts: kept_source.Texts, protocol: int) -> list[features.Feature]:
-    parts = section_index.parts(tuple((text.name, text.text) for text in texts))
-    return sorted(
-        {one for _, _, part in parts for one in features.newer_source_keys(part.value, protocol)},
-        key=lambda one: one.name,
-    )
 
 
 def _has_weekly_window(document: model.Document) -> bool:

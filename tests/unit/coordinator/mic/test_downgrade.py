@@ -4,13 +4,16 @@ versions.
 
 import json
 
+import msgspec
 import pytest
 
+from coordinator import features
 from coordinator.apitypes import base, compatibility
 from coordinator.config import model
+from coordinator.config.compiler import upgrade
 from coordinator.mic.state import failover
 from coordinator.support import group_states
-from tests.support import branches
+from tests.support import branches, secret_world, two_teams
 
 pytestmark = pytest.mark.anyio
 
@@ -94,3 +97,54 @@ async def test_an_offline_server_that_waits_for_its_window_causes_a_warning():
     await chain.change(branches.document(change=branches.with_shops(b="v2")), 10, window="22:00-05:00")
     _, response = await chain.ask(base.Verb.DOWNGRADE, compatibility.CheckDowngrade(release="0.3.0"))
     assert (response["obstacles"], ["b1, b2" in warning for warning in response["warnings"]]) == ([], [True])
+
+
+@pytest.mark.parametrize(
+    "added",
+    [
+        {"rollout": {"replace": True}},
+        {"rollout": {"replace": False}},
+        two_teams.settings(shop={"rollout": {"replace": True}}),
+        two_teams.settings(shop={"rollout": {"replace": False}}),
+    ],
+)
+async def test_the_setting_replace_is_an_obstacle_but_never_reaches_a_stored_document(added):
+    teams = await two_teams.Teams().open(two_teams.source("1", "1", added))
+    assert await obstacles(teams, "0.6.0") == ["document"]
+    assert b"replace" not in teams.ctx.state.body, "0.6.0 could not read this revision of the history"
+    await teams.change(two_teams.source())
+    assert await obstacles(teams, "0.6.0") == []
+
+
+async def test_a_source_that_is_rebuilt_from_a_flat_document_has_no_new_key():
+    teams = await two_teams.Teams().open(
+        two_teams.source("1", "1", two_teams.settings(shop={"rollout": two_teams.CANARY}))
+    )
+    rebuilt = msgspec.to_builtins(upgrade.to_source(teams.ctx.state.document))
+    assert list(features.newer_source_keys(rebuilt, 7)) == []
+
+
+async def teams_with_older_server(server, *changes):
+    teams = await two_teams.Teams(secret_world.World()).open(two_teams.source("1", "1", *changes))
+    teams.servers[server].speaks = 7
+    await teams.run(2)
+    return teams
+
+
+@pytest.mark.parametrize(("server", "is_named"), [("c1", True), ("north-a", False)])
+async def test_a_plan_names_a_coordinator_that_cannot_compile_the_source(server, is_named):
+    teams = await teams_with_older_server(server)
+    step = {"type": "process", "runs_with": "shop", "params": {"command": ["migrate"]}}
+    added = two_teams.settings(shop={"rollout": {"replace": True}, "templates": {"migrate": step}})
+    response = await teams.change(two_teams.source("1", "1", added))
+    warnings = [one for one in response["warnings"] if one.startswith("D13")]
+    assert ["c1 (0.6.0)" in one and "runs_with" in one for one in warnings] == [True] * is_named
+
+
+@pytest.mark.parametrize("windows", [two_teams.settings(shop=two_teams.NIGHT), {"rollout": two_teams.NIGHT}])
+async def test_a_window_does_not_hide_that_a_server_is_too_old_for_a_sandbox(windows):
+    teams = await teams_with_older_server("north-a", windows)
+    sandbox = two_teams.settings(shop={"templates": {"shop": {"params": {"sandbox": {"private_tmp": True}}}}})
+    request = base.Plan(source=two_teams.files(two_teams.source("1", "1", windows, sandbox)))
+    response = await teams.answer(base.Verb.PLAN, request)
+    assert (response["verdict"], "north-a (0.6.0)" in response["text"]) == ("refused", True)
