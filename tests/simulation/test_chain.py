@@ -58,6 +58,15 @@ def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
     expect_found(outcomes[len(QUICK_STORIES) :], QUICK_BUGS)
 
 
+def test_each_search_draws_a_new_seed_although_the_random_numbers_are_simulated():
+    script = (
+        "from tests.simulation.linux import standard_library; standard_library.install(); "
+        "from tests.support import seeds; import os; os.write(1, repr((seeds.draw(), seeds.draw())).encode())"
+    )
+    first, second = (subprocess.check_output([sys.executable, "-c", script], cwd=ROOT) for _ in range(2))
+    assert first != second
+
+
 def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():
     registry.load()
     failing = scenario.parse(
