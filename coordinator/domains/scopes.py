@@ -1,4 +1,4 @@
-"""Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:/app/:rw` and `people:operator`.
+"""Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:/kv/app/:rw` and `people:operator`.
 
 A scope names an area of the API, and says whether the token may write (`rw`) or only read (`r`). An area is the
 part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
@@ -107,7 +107,7 @@ def parse(text: str) -> Scope:
     ):
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
-            hint="write a scope such as cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, deploy:shop, people:operator, people:r or audit:r",
+            hint="write a scope such as cfg, cfg:r, kv:/kv/app/:rw, secrets:db/:rw, deploy:shop, people:operator, people:r or audit:r",
         )
     return Scope(area, prefix, access != READ)
 

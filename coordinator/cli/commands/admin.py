@@ -271,7 +271,7 @@ def token() -> None:
 )
 @click.option(
     "--scope", "scopes", multiple=True, metavar="SCOPE",
-    help="Limit the token to a scope such as cfg, cfg:r, kv:/app/:rw, deploy:shop, people:operator or audit. Can be repeated.",
+    help="Limit the token to a scope such as cfg, cfg:r, kv:/kv/app/:rw, deploy:shop, people:operator or audit. Can be repeated.",
 )  # fmt: skip
 @click.option("--note", default="", help="Store a note, which the `list` command shows.")
 @click.option(
