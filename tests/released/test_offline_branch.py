@@ -1,6 +1,7 @@
 """A system of a release is upgraded while a branch is offline."""
 
 import datetime as dt
+import itertools
 import subprocess
 import sys
 
@@ -13,7 +14,13 @@ from tests.support import release_builds
 pytestmark = pytest.mark.timeout(1800)
 
 TIERCAST = sys.executable.rpartition("/")[0] + "/tiercast"
-ADDRESSES = {"c1": "127.0.71.1", "a1": "127.0.72.1", "a2": "127.0.72.2", "b1": "127.0.73.1"}
+ADDRESSES = {
+    "c1": "127.0.71.1",
+    "a1": "127.0.72.1",
+    "a2": "127.0.72.2",
+    "b1": "127.0.73.1",
+    "d1": "127.0.74.1",
+}
 NEW_KEY = (
     (
         "coordinator/config/model.py",
@@ -48,6 +55,10 @@ sites:
     window: "SITE_WINDOW"
     servers:
       b1: {address: 127.0.73.1, roles: [shop-b1, signs-b1]}
+  west:
+    window: "WEST_WINDOW"
+    servers:
+      d1: {address: 127.0.74.1, roles: [signs-d1]}
 applications:
   shop:
     window: "SHOP_WINDOW"
@@ -62,6 +73,7 @@ roles:
   shop-b1: {like: shop}
   signs-a1: {like: signs}
   signs-b1: {like: signs}
+  signs-d1: {like: signs, params: {command: [sh, -c, "echo first >> lives; exec sleep 9999"]}}
 """
 
 
@@ -83,9 +95,9 @@ def install(running, server, earlier, *setup):
     running.start(server, ADDRESSES[server])
 
 
-def apply(running, text):
+def apply(running, text, *options):
     (running.root / "system.yaml").write_text(text, encoding="utf-8")
-    return running.do("apply", "system.yaml", "--yes", "--wait", "none")
+    return running.do("apply", "system.yaml", "--yes", "--wait", "none", *options)
 
 
 def set_up(running, earlier, document, servers):
@@ -179,13 +191,32 @@ def wait_for_starts(running, server, expected):
     )
 
 
+def wait_for_signs(running, expected):
+    """Wait until the signs of d1 have started exactly these versions, each possibly several times in a row."""
+    file = running.directory("d1") / "state/signs-d1/lives"
+    system.until(
+        lambda: [word for word, _ in itertools.groupby(file.read_text(encoding="utf-8").split())] == expected,
+        f"the signs of d1 have started {expected}",
+    )
+
+
+def upgrade_with_owed_fix(running, document):
+    """d1 is offline with 0.6.0 while a release with a closed window follows an urgent fix."""
+    apply(running, document.replace("first", "fix"), "--urgent")
+    apply(running, document.replace("first", "later"))
+    running.start("d1", ADDRESSES["d1"])
+    wait_for_upgrade(running, "d1")
+    wait_for_signs(running, ["first", "fix"])
+
+
 def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_factory):
     earlier, root = release_builds.released(releases.V0_6), tmp_path_factory.mktemp("s")
     open_now, closed = window(-2), window(8)
-    document = APPLICATIONS.replace("SHOP_WINDOW", open_now)
+    document = APPLICATIONS.replace("SHOP_WINDOW", open_now).replace("WEST_WINDOW", closed)
     with system.System(TIERCAST, root) as running:
-        set_up(running, earlier, document.replace("SITE_WINDOW", closed), ("a1", "b1"))
-        running.detach("b1")  # its programs keep running
+        set_up(running, earlier, document.replace("SITE_WINDOW", closed), ("a1", "b1", "d1"))
+        for server in ("b1", "d1"):
+            running.detach(server)  # its programs keep running
 
         words = ("upgrade", archive, "--refresh", "--now", "--yes")
         running.do(*words, codes=(6,), within_s=900)  # the signs wait for their window
@@ -196,9 +227,15 @@ def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_
         for server in ("a1", "b1"):
             wait_for_starts(running, server, [2, 1])
 
-        apply(running, document.replace("SITE_WINDOW", open_now))
+        document = document.replace("SITE_WINDOW", open_now)
+        apply(running, document)
         for server in ("c1", "a1", "b1"):
             wait_for_old_workers(running, server, [])
+
+        upgrade_with_owed_fix(running, document)
+        apply(running, document.replace(closed, open_now).replace("first", "later"))
+        wait_for_signs(running, ["first", "fix", "later"])
+        wait_for_old_workers(running, "d1", [])
         running.converged()
         for server in ("a1", "b1"):
             wait_for_starts(running, server, [2, 2])
