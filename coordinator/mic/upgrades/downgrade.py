@@ -144,7 +144,25 @@ async def _accounts_with_deploy_scope(ctx: context.RequestContext) -> list[str]:
     return sorted({name for name, own in holders if scopes.deployed_applications(own)})
 
 
+async def _newest_uncompilable_revision(ctx: context.RequestContext, protocol: int) -> int:
+    """Return the newest revision before the active one whose source the release cannot compile, or 0."""
+    for revision in sorted(
+        (one for one in ctx.state.records if one < ctx.state.version.revision), reverse=True
+    ):
+        source = await kept_source.files_of_revision(ctx, revision)
+        if kept_source.is_source(source):
+            newer_keys = await anyio.to_thread.run_sync(known_versions.newer_source_keys, source, protocol)
+            if newer_keys:
+                return revision
+    return 0
+
+
 async def _lost_feature_warnings(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
+    if revision := await _newest_uncompilable_revision(ctx, protocol):
+        yield (
+            f"the release cannot compile the source of revision {revision}, and possibly of earlier ones; "
+            "to return to such a revision, apply a corrected file instead of rolling back"
+        )
     if protocol < features.NOTIFICATIONS.since and receivers.of_document(ctx.state.document):
         yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):

@@ -112,8 +112,11 @@ async def test_the_setting_replace_is_an_obstacle_but_never_reaches_a_stored_doc
     teams = await two_teams.Teams().open(two_teams.source("1", "1", added))
     assert await obstacles(teams, "0.6.0") == ["document"]
     assert b"replace" not in teams.ctx.state.body, "0.6.0 could not read this revision of the history"
+    revision = teams.ctx.state.version.revision
     await teams.change(two_teams.source())
-    assert await obstacles(teams, "0.6.0") == []
+    response = await teams.answer(base.Verb.DOWNGRADE, compatibility.CheckDowngrade(release="0.6.0"))
+    assert response["obstacles"] == []
+    assert [f"revision {revision}," in warning for warning in response["warnings"]] == [True]
 
 
 async def test_a_source_that_is_rebuilt_from_a_flat_document_has_no_new_key():
