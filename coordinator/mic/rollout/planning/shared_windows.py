@@ -72,17 +72,20 @@ async def servers_due_to_switch(ctx: context.RequestContext) -> dict[str, set[na
                 continue
             own, server = tracks.context_for_track(ctx, application), servers[side.server]
             running = pending.running_revision(own, server)
-            if 0 < running < own.state.last_change.revision and not _is_delayed(own, server):
+            if 0 < running < own.state.last_change.revision and _needs_protection(own, server):
                 value = await stored.value_in(running, role.name, reference)
                 if value not in {None, role.references[reference]}:
                     result.setdefault(application, set()).add(side.server)
     return result
 
 
-def _is_delayed(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    restart, settings = pending.restart_of(ctx, server), write_back.target_of(ctx.state).restart_policy
+def _needs_protection(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    """Return whether a server's next restart is neither delayed nor urgent already."""
+    if (restart := pending.restart_of(ctx, server)) is None:
+        return True
+    owed, settings = restart.conditions, write_back.target_of(ctx.state).restart_policy
     holds = (tracks.held_by_other_track(ctx), (settings or objects.RestartPolicy("")).hold)
-    return restart is not None and bool(restart.conditions.period or any(one.halts(server) for one in holds))
+    return not (owed.period or restarts.overrides_halt(owed) or any(one.halts(server) for one in holds))
 
 
 async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
