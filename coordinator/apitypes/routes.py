@@ -174,7 +174,7 @@ ROUTES = (
     Route(_V.VALIDATE, "POST", CFG + "/validate", _OPERATOR,
           base.Validate, base.Validated, "rollout.tracks.section_files:validate",
           "Validate a document and return all errors and warnings. Nothing is stored.",
-          body=Body.DOCUMENT, query=("name", "application")),
+          body=Body.DOCUMENT, query=("name", "application"), codes=("not_found", "conflict")),
     Route(_V.PLAN, "POST", CFG + "/plan", _OPERATOR,
           base.Plan, base.Planned, "rollout.submit:plan",
           "Show the changes that applying a document would make, and whether they are allowed.",
