@@ -4,6 +4,7 @@ transactions.
 Stored and pending data together never exceed the quota. The configuration does not count towards the quota.
 """
 
+import contextlib
 import operator
 from collections.abc import Iterable
 
@@ -88,6 +89,9 @@ class Usage:
         """Watch the users' keys and keep their count and size current, until the task is cancelled. Raises
         `NoQuorumError` once the store has closed.
         """
+        if self._external is not None and self._external.space is None:
+            with contextlib.suppress(errors.TiercastError):  # the default quota applies until a later status
+                await self._store.status()  # measures the store, on whose size the quota depends
         watch = self._store.watch(state_keys.KV)
         try:
             while True:
