@@ -57,6 +57,9 @@ def check_versions(records, sites, now):
         is_settled = changed_at < now - STALE_S and not records.disturbed(now - STALE_S, site=site)
         if not is_settled or records.disturbed(now - STALE_S, site="hq") or "last reported" in text:
             continue
+        is_restored = any(one.kind == "restore" for one in records.requests)
+        if "unknown" in text and is_restored and records.excuse("P4: a revision that a restore has lost"):
+            continue
         listed = {int(number) for number in re.findall(r"shop/(\d+)", text)}
         serving = {run.settings["version"] for run in own if run.program == "shop" and run.serves(now)}
         # A role without a process, such as a job or a shop that has crashed, is listed with its next run's release.
