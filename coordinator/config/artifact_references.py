@@ -130,10 +130,28 @@ def digests(declared: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def pin_digests(document: model.Document, known: Mapping[str, str]) -> model.Document:
+@model.cached_on_argument
+def _written_digests(document: model.Document) -> Mapping[str, str]:
+    """Return the digests that a document contains, even if no running role uses their artifacts."""
+    roles = {id(one.params): one for one in expansion.expand(document).roles.values()}.values()
+    found = [from_params(one.type, one.params) for one in document.templates.values()]
+    found += [from_params(one.type, one.params) for one in roles]
+    return {one.name: one.digest for references in found for one in references if one.digest}
+
+
+def pin_digests(
+    document: model.Document, known: Mapping[str, str], active: model.Document | None = None
+) -> model.Document:
     """Return the document with a digest appended to its artifact references. `known` maps artifact names to
     digests, and references to other names stay unchanged.
+
+    An artifact that no running role uses keeps what the `active` document has. Its upload or removal would otherwise
+    become part of the next change, whichever application makes it.
     """
+    if active is not None:
+        used = {one.name for one in first_users(document)}
+        kept = {name: digest for name, digest in _written_digests(active).items() if name not in used}
+        known = kept | {name: known[name] for name in used & known.keys()}
     templates = {
         name: msgspec.structs.replace(template, params=_pin_params(template.type, template.params, known))
         for name, template in document.templates.items()

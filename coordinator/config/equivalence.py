@@ -42,12 +42,20 @@ def same_system(old: model.Document, new: model.Document) -> bool:
         return False
     if old.roles.keys() != new.roles.keys() or topology.site_by_server(old) != topology.site_by_server(new):
         return False
+    if old.applications and _unused_templates_differ(old, new):
+        return False
     redefined = model.changed_names(old.roles, new.roles) if old.applications else ()
     if any(applications.of_role(old, name) != applications.of_role(new, name) for name in redefined):
         return False
     return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(
         old
     ) == _servers(new)
+
+
+def _unused_templates_differ(old: model.Document, new: model.Document) -> bool:
+    """The edit of an unused template must be stored too, or it would become part of another application's next release."""
+    changed = set(model.changed_names(old.templates, new.templates))
+    return bool(changed and changed - {role.like for one in (old, new) for role in one.roles.values()})
 
 
 def _servers(document: model.Document) -> dict[str, model.Server]:

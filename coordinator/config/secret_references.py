@@ -116,8 +116,22 @@ def _in_use(document: model.Document) -> Sequence[Reference]:
     return sorted(references, key=lambda item: item.version)
 
 
+@model.cached_on_argument
+def _written_pins(document: model.Document) -> Mapping[str, str]:
+    """Return the pins that a document contains, even if no running role uses their secrets."""
+    result = {name: pin for one in document.templates.values() for _, name, pin in entries(one.params) if pin}
+    for name, placed in expansion.expand(document).roles.items():
+        if own := document.roles[name].params.get(PARAMETER):
+            found = entries(placed.params)
+            result |= {secret: pin for key, secret, pin in found if pin and PIN in (own.get(key) or ())}
+    return result
+
+
 def pin_versions(
-    expanded: expansion.Expanded, pins: Mapping[str, str], catalogue: role.Catalogue
+    expanded: expansion.Expanded,
+    pins: Mapping[str, str],
+    catalogue: role.Catalogue,
+    active: model.Document | None = None,
 ) -> model.Document:
     """Return the document with each reference to a secret pinned to a version. `pins` maps each secret's name to
     its pin, which is the version and the digest of the value. Existing pins are replaced.
@@ -125,10 +139,21 @@ def pin_versions(
     A pin is written next to the name of its secret, so the roles of a template share one pin. Once every
     secret with `generate` has a pin, that key is removed. Servers therefore never receive the key, and need no
     particular version for it.
+
+    A secret that no running role uses keeps what the `active` document has. A new version of that secret would otherwise
+    become part of the next change, whichever application makes it.
     """
     document = expanded.document
-    running = (one for one in expanded.roles.values() if one.running and uses_secrets(catalogue, one.type))
+    running = {
+        id(one.params): one
+        for one in expanded.roles.values()
+        if one.running and uses_secrets(catalogue, one.type)
+    }.values()
     dropped = {PIN, GENERATE} if to_generate(running) <= pins.keys() else {PIN}
+    if active is not None:
+        used = {name for one in running for _, name, _ in entries(one.params)}
+        kept = {name: pin for name, pin in _written_pins(active).items() if name not in used}
+        pins = kept | {name: pins[name] for name in used & pins.keys()}
     templates = {
         name: msgspec.structs.replace(template, params=_with_pins(template.params, pins, dropped))
         for name, template in document.templates.items()

@@ -31,7 +31,7 @@ async def resolve(
 
     def pin() -> document_source.Prepared:
         return document_source.with_pins(
-            ctx, document, artifact_references.pin_digests(document.document, digests)
+            ctx, document, artifact_references.pin_digests(document.document, digests, ctx.state.document)
         )
 
     return await anyio.to_thread.run_sync(pin)

@@ -249,10 +249,13 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     of the active revision's files would count as a change.
     """
     active, document = ctx.state.expanded, ready.document
-    if pins := {name: reference.pin for name, reference in secret_references.newest_versions(active).items()}:
-        document = secret_references.pin_versions(expansion.expand(document), pins, ctx.catalogue)
-    if digests := dict(list(artifact_references.first_users(active.document))):
-        document = artifact_references.pin_digests(document, digests)
+    if artifact_references.may_be_in(ctx.state.body):
+        digests = dict(list(artifact_references.first_users(active.document)))
+        document = artifact_references.pin_digests(document, digests, active.document)
+    if secret_references.may_be_in(ctx.state.body):
+        pins = {name: reference.pin for name, reference in secret_references.newest_versions(active).items()}
+        expanded = expansion.expand(document)
+        document = secret_references.pin_versions(expanded, pins, ctx.catalogue, active.document)
     return with_pins(ctx, ready, document)
 
 

@@ -66,7 +66,9 @@ def pin_from_origins(
         for name, reference in secret_references.newest_versions(expansion.expand(origin)).items()
     }
     pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
-    document = secret_references.pin_versions(expansion.expand(ready.document), pins, ctx.catalogue)
+    document = secret_references.pin_versions(
+        expansion.expand(ready.document), pins, ctx.catalogue, ctx.state.document
+    )
     return document_source.wrap_generated(document, ready.texts)
 
 
@@ -89,7 +91,7 @@ def repeat_rotations(
     expanded = expansion.expand(ready.document)
     pins = {name: one.pin for name, one in secret_references.newest_versions(expanded).items()} | rotated
     return document_source.with_pins(
-        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue)
+        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue, ctx.state.document)
     )
 
 
@@ -134,7 +136,7 @@ def _pin_versions(
             message, document_source.to_api_faults(errors), hint=errors[0].hint
         )
     ready = document_source.with_pins(
-        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue)
+        ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue, ctx.state.document)
     )
     problems += () if rotations else tuple(_newer_version_warnings(distinct, pins))
     if missing:

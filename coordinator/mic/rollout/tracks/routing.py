@@ -16,10 +16,12 @@ from coordinator.config.changes import application_changes, diff, transition
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
+from coordinator.mic.migration import merging
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, lost_source, pins, request, scopes
+from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
@@ -86,6 +88,7 @@ async def _divide(
     if pinned.digest == active.digest:
         if pin := await _part_for_pin(ctx, change, new, active):
             return [pin]
+        await _check_no_edit_is_dropped(ctx, change, new, active)
         return await _parts_for_unchanged_request(ctx, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
     restored = 0 if restored and history.was_never_active(ctx, restored) else restored
@@ -282,6 +285,44 @@ async def _part_for_pin(
     name, record = concerned[0]
     change = msgspec.structs.replace(change, applications=record.applications, sections=sections)
     return ReleasePart(tracks.context_for_track(ctx, name, record.applications), change, document)
+
+
+async def _check_no_edit_is_dropped(
+    ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
+) -> None:
+    """Raise `ConflictError` if a change alters no active role, but would alter a role that a staged release adds. Such a
+    change is not stored, so the release would continue without it.
+    """
+    if change.options.replace or not composition.all_have_sources(document, active):
+        return
+    edited = await section_history.differing_sections(active.texts, document.texts)
+    for record in (one.staged for one in ctx.state.tracks.values() if edited and one.staged is not None):
+        own = set(composition.release_applications(ctx, record)) - {_SHARED}
+        if edited <= own and not record.changes_shared_part:
+            continue  # the file takes the release out of its sections again
+        staged = await composition.staged_document(ctx, record)
+        files = await plan.run_in_thread_if_large(
+            staged, merging.merged_files, active.texts, staged.texts, document.texts
+        )
+        texts = tuple(records.Text(file.name, file.text) for file in files)
+        if texts and await _alters_roles(ctx, texts, staged):
+            revision = record.first_version.revision
+            raise request.InProgressError(
+                f"the change alters roles that the staged rollout of revision {revision} by {record.author} adds",
+                hint=f"apply the change again when that rollout has ended; see `tiercast rollout --revision {revision}`",
+            )
+
+
+async def _alters_roles(ctx: context.RequestContext, texts: kept_source.Texts, staged: _Prepared) -> bool:
+    """Return whether an edited source of a staged release is invalid, or has other roles than the unedited source."""
+    try:
+        old, new = [await composition.compile_source(ctx, one) for one in (staged.texts, texts)]
+    except document_source.InvalidError:
+        return True
+    difference = await plan.run_in_thread_if_large(
+        new, diff.difference, old.document, new.document, ctx.catalogue
+    )
+    return bool(difference.roles)
 
 
 async def _parts_for_unchanged_request(
