@@ -52,6 +52,12 @@ def name_of(ctx: context.RequestContext, revision: int) -> int:
     return first_revision(ctx, revision) or revision
 
 
+def message_of(ctx: context.RequestContext, revision: int) -> str:
+    """Return the message of the release that `name_of` names. The revision's own one may describe several releases."""
+    record = ctx.state.records.get(name_of(ctx, revision)) or ctx.state.records.get(revision)
+    return "" if record is None else record.message
+
+
 def name_of_awaited(ctx: context.RequestContext, revision: int, changes: Iterable[int]) -> int:
     """Name the release for which a server will start `revision`. That is the newest of the `changes` that the server
     owes, even if later revisions have changed other servers.

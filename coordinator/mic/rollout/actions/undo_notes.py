@@ -8,6 +8,7 @@ import msgspec
 from coordinator.apitypes import forecast
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
+from coordinator.mic.state import records
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
@@ -61,7 +62,9 @@ def add_rollback_note(
     if application:
         entries = tracks.history_of_applications(ctx.state, (application,))
         own = {
-            one.version.revision for one in entries if len(one.applications) == 1 or not one.keeps_versions
+            one.version.revision
+            for one in entries
+            if (len(one.applications) == 1 or not one.keeps_versions) and not _repeats_revision(ctx, one)
         }
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
     if active := release_names.activated_as(ctx, restored):
@@ -71,6 +74,15 @@ def add_rollback_note(
             f"to restore the release as it became active, use --to {active}",
         )
     return _with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
+
+
+def _repeats_revision(ctx: context.RequestContext, entry: records.Rollout) -> bool:
+    """Return whether a recovery has only issued a known revision again, in a new generation."""
+    return any(
+        one.version < entry.version
+        and (one.version.revision, one.digest) == (entry.version.revision, entry.digest)
+        for one in ctx.state.rollouts.values()
+    )
 
 
 def revision_message(record: Record, reason: str) -> str:
@@ -86,9 +98,9 @@ def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[
 
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
-    records = (ctx.state.records[number] for number in revisions)
+    listed = (ctx.state.records[number] for number in revisions)
     return wording.listing(
-        _describe(release_names.name_of(ctx, one.revision), one.author, one.message) for one in records
+        _describe(release_names.name_of(ctx, one.revision), one.author, one.message) for one in listed
     )
 
 

@@ -14,13 +14,14 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import admin_endpoints as admin_access
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence, restart_gate, role_states, server_facts
-from coordinator.propagation.protocol import effective, messages
+from coordinator.propagation.protocol import effective, messages, restarts
 from coordinator.support import wording
 
 CHECK_S = 30.0  # a server that has not checked the revision by then is evaluated by how it runs the revision
@@ -45,6 +46,17 @@ def is_released_to_server(ctx: context.RequestContext, record: Record, server: n
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
     return effective.is_reached_by_staged_rollout(target.content, server, entry.site)
+
+
+def _wait_code(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState | None) -> str:
+    """Return the code of a server's last ack, unless that ack reports a window that no longer applies to the server."""
+    if ack is None:
+        return ""
+    if restarts.wait_reason(ack) is restarts.Reason.WINDOW:
+        restart = pending.restart_of(ctx, server)
+        if restart is not None and not restart.conditions.period:
+            return messages.TURN_PENDING
+    return ack.code
 
 
 class Observer:
@@ -140,7 +152,7 @@ class Observer:
                 _has_started(facts, record),
                 server in queued,
                 facts.ack is not None and facts.ack.speaks < restart_queue.QUEUED_SINCE,
-                "" if facts.ack is None else facts.ack.code,
+                _wait_code(ctx, server, facts.ack),
             )
         earlier = tuple(sorted(attribution.already_failing))
         return msgspec.structs.replace(observed, servers=servers, replicas=counted, already_failing=earlier)

@@ -93,14 +93,14 @@ async def _forecast(
     ctx.component(_RevisionCache).revisions = revisions if is_lasting else None
     settings = () if proposal is None or proposal.is_unchanged else policy.settings(proposal.policy)
     waiting = {number for group in groups for number in group.waiting_revisions}
-    records = (ctx.state.records[number] for number in sorted(waiting & ctx.state.records.keys()))
+    messages = {number: release_names.message_of(ctx, number) for number in sorted(waiting)}
     return forecast.Forecast(
         revision=revision,
         policy=tuple(forecast.Setting(*setting) for setting in settings),
         restarts=tuple(groups),
         notes=tuple(forecast_notes.for_restarts(ctx, after, found, proposal)),
         early=_early_start_summary(found, proposal),
-        messages={one.revision: one.message for one in records if one.message},
+        messages={number: message for number, message in messages.items() if message},
         first_revisions={
             number: first
             for number in sorted({revision, *waiting})

@@ -2,9 +2,11 @@
 
 import json
 
+import msgspec
 import pytest
 import yaml
 
+from coordinator import names
 from coordinator.apitypes import base
 from coordinator.mic.state import keys
 from coordinator.store import commands
@@ -169,3 +171,16 @@ async def test_a_section_is_compiled_with_the_last_stored_source_if_the_file_fit
     teams = await teams_without_source()
     response = await teams.change(source("1", "1"), application="signs", dry_run=True)
     assert any("shared variables of revision " in warning for warning in response["warnings"])
+
+
+async def test_a_rollback_does_not_claim_to_undo_the_revision_that_a_recovery_has_issued_again():
+    teams = await two_teams.Teams().open(source("1", "1"))
+    await teams.change(source("2", "1"), message="shop 2")
+    await teams.change(source("2", "2"), message="signs 2")
+    state = teams.ctx.state
+    last = state.rollouts[state.rollout]
+    earlier = msgspec.structs.replace(last, id="earlier", version=names.Version(0, last.version.revision))
+    state.rollouts.update({"earlier": earlier, last.id: msgspec.structs.replace(last, applications=())})
+    response = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", dry_run=True))
+    assert "(shop 2)" in response["plan_text"]
+    assert "(signs 2)" not in response["plan_text"]

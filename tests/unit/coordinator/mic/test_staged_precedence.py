@@ -5,6 +5,8 @@ import yaml
 
 from coordinator.apitypes import base, secrets
 from coordinator.config import secret_references
+from coordinator.mic.request import tracks
+from coordinator.mic.rollout.actions import controller
 from tests.support import branches, secret_world, two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
 
@@ -338,3 +340,25 @@ async def test_a_paused_release_stays_held_until_its_replacement_arrives(pilot):
     assert teams.versions("shop") == {"north": "3 1", "south": "2 3"}[pilot]
     await finish(teams)
     assert (teams.versions("shop"), await teams.releases()) == ("3 3", [])
+
+
+async def test_an_urgent_replacement_does_not_report_the_window_of_the_release_that_it_replaces():
+    teams = await staged_release(settings(shop=NIGHTLY))
+    teams.servers["south-a"].is_online = False
+    await teams.run(30)
+    await teams.change(source("3", "1", settings(shop=NIGHTLY)), 0, urgent=True, replace=True, **SHOP)
+    await controller.reconcile(teams.ctx)  # no server has reported since the change
+    assert tracks.timers_of(teams.ctx, "shop").waiting.code == "turn"
+    await teams.run(10)
+    assert teams.versions("shop") == "3 1"
+
+
+async def test_a_forecast_names_a_staged_release_by_its_own_message_while_another_one_is_staged():
+    both = settings(shop=NIGHTLY, signs=NIGHTLY)
+    teams = await two_teams.Teams().open(source("1", "1", both))
+    await teams.change(source("2", "1", both), message="shop 2", **SHOP)
+    await teams.change(source("2", "2", both), message="signs 2", application="signs")
+    planned = await teams.answer(
+        Verb.PLAN, base.Plan(source=two_teams.files(source("3", "2", both)), replace=True, **SHOP)
+    )
+    assert list(planned["forecast"]["messages"].values()) == ["shop 2"]
