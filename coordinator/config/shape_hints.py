@@ -25,16 +25,14 @@ _SAME = {
 """Maps the keys of Compose, Kubernetes, Nomad and systemd, in lower case without dashes, to their Tiercast
 equivalents.
 """
+_COPIES = "in tiercast/2, set `count` on the role rather than on its template; `count` may be a variable"
 _INSTEAD = {
     "args": ("command", "put the arguments in `command`: [PROGRAM, ARGUMENT]"),
     "image": ("command", "a role runs a program that is installed on the server; put its path in `command`"),
     "ports": ("ready", "put the program's port in the readiness probe: `ready: {tcp: 8080}`"),
     "port": ("ready", "put the program's port in the readiness probe: `ready: {tcp: 8080}`"),
-    "replicas": (
-        "like",
-        "define one role for each instance, and use `like` to share a template between them",
-    ),
-    "count": ("like", "define one role for each instance, and use `like` to share a template between them"),
+    "replicas": ("like", _COPIES),
+    "count": ("like", _COPIES),
     "nonewprivileges": ("sandbox", "write `sandbox: {no_new_privileges: true}`"),
     "privatetmp": ("sandbox", "write `sandbox: {private_tmp: true}`"),
     "protectsystem": ("sandbox", "write `sandbox: {read_only_system: true}`"),

@@ -282,7 +282,9 @@ def list_(prefix: str, form: str) -> int:
     if _print_structured(console, form, answer):
         return exits.Exit.OK
     if not listed:
-        console.message(f"no secret's name begins with {prefix}" if prefix else "there are no secrets")
+        console.message(
+            f"no secret's name begins with {prefix}" if prefix else "there are no secrets that you may list"
+        )
     elif form == "name":
         console.say("\n".join(row.name for row in listed))
     else:

@@ -92,3 +92,8 @@ def test_a_failed_rotation_is_undone_by_an_abort_because_a_rollback_keeps_the_va
     assert "`tiercast rollout abort`" in done.stderr
     assert "tiercast rollback" not in done.stderr
     assert ("nothing was rolled back" in done.stderr) == (words[0] == "rollback")
+
+
+def test_an_empty_list_does_not_deny_the_secrets_that_a_token_may_not_see(cli):
+    cli.system.answers[base.Verb.SECRETS] = secrets.Listing(secrets=())
+    assert "that you may list" in cli.run("secret", "list").stderr

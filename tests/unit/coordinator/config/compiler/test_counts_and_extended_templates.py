@@ -75,3 +75,7 @@ def test_null_removes_an_inherited_parameter():
 )  # fmt: skip
 def test_an_error_points_to_the_template_that_has_it(change, path):
     assert only_finding(EXTENDED, change).path == path
+
+
+def test_a_count_in_a_template_points_to_the_role():
+    assert "set `count` on the role" in only_finding("templates: {shop: {count: 2}}").hint
