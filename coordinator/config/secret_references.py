@@ -136,9 +136,9 @@ def pin_versions(
     """Return the document with each reference to a secret pinned to a version. `pins` maps each secret's name to
     its pin, which is the version and the digest of the value. Existing pins are replaced.
 
-    A pin is written next to the name of its secret, so the roles of a template share one pin. Once every
-    secret with `generate` has a pin, that key is removed. Servers therefore never receive the key, and need no
-    particular version for it.
+    A pin is written next to the name of its secret, so the roles of a template share one pin. The key `generate`
+    is removed from each template whose roles have all their pins. Servers therefore never receive the key, and a missing
+    secret of one template does not make the others look changed.
 
     A secret that no running role uses keeps what the `active` document has. A new version of that secret would otherwise
     become part of the next change, whichever application makes it.
@@ -149,13 +149,20 @@ def pin_versions(
         for one in expanded.roles.values()
         if one.running and uses_secrets(catalogue, one.type)
     }.values()
-    dropped = {PIN, GENERATE} if to_generate(running) <= pins.keys() else {PIN}
+    lacking = {id(one.params) for one in running if not to_generate((one,)) <= pins.keys()}
+    incomplete = {
+        document.roles[name].like for name, one in expanded.roles.items() if id(one.params) in lacking
+    }
     if active is not None:
         used = {name for one in running for _, name, _ in entries(one.params)}
         kept = {name: pin for name, pin in _written_pins(active).items() if name not in used}
         pins = kept | {name: pins[name] for name in used & pins.keys()}
+
+    def dropped(template: str | None) -> set[str]:
+        return {PIN} if template in incomplete else {PIN, GENERATE}
+
     templates = {
-        name: msgspec.structs.replace(template, params=_with_pins(template.params, pins, dropped))
+        name: msgspec.structs.replace(template, params=_with_pins(template.params, pins, dropped(name)))
         for name, template in document.templates.items()
         if PARAMETER in template.params and uses_secrets(catalogue, template.type)
     }
@@ -166,7 +173,7 @@ def pin_versions(
             key = (id(written), id(placed.params))
             if key not in known:
                 template = templates.get(written.like or "") or document.templates.get(written.like or "")
-                known[key] = _pinned_role(written, placed.params, template, pins, dropped)
+                known[key] = _pinned_role(written, placed.params, template, pins, dropped(written.like))
             roles[name] = known[key]
     return msgspec.structs.replace(
         document, templates={**document.templates, **templates}, roles={**document.roles, **roles}
