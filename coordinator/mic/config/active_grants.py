@@ -4,6 +4,7 @@ current document.
 
 import anyio.to_thread
 
+from coordinator.config import grants
 from coordinator.config.reading import application_sections
 from coordinator.domains import accounts, scopes
 from coordinator.mic.config import kept_source
@@ -17,14 +18,23 @@ class _Cache:
     applications: frozenset[str] = frozenset()
 
 
+async def _grants_in(texts: kept_source.Texts) -> grants.Grants:
+    if not kept_source.is_source(texts):
+        return {}
+    files = tuple((file.name, file.text) for file in texts)
+    return await anyio.to_thread.run_sync(application_sections.declared_grants, files)
+
+
+async def differ_from(ctx: context.RequestContext, texts: kept_source.Texts) -> bool:
+    """Return whether a source has other grants than the current document."""
+    return await _grants_in(texts) != await _grants_in(await kept_source.current(ctx.root))
+
+
 async def granted_applications(ctx: context.RequestContext) -> frozenset[str]:
     """Return the applications that have a grant. Only source files hold grants, so a revision without them has none."""
     root, cache = ctx.root, ctx.component(_Cache)
     while cache.key != (key := (root.state.version, root.state.latest_rollout.migration)):
-        texts, found = await kept_source.current(root), frozenset[str]()
-        if kept_source.is_source(texts):
-            files = tuple((file.name, file.text) for file in texts)
-            found = frozenset(await anyio.to_thread.run_sync(application_sections.declared_grants, files))
+        found = frozenset(await _grants_in(await kept_source.current(root)))
         if key == (root.state.version, root.state.latest_rollout.migration):
             cache.key, cache.applications = key, found
     return cache.applications

@@ -23,7 +23,7 @@ from coordinator.config import (
 from coordinator.config.changes import rendering, site_renames
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
-from coordinator.mic.config import compiling, kept_source, recompiled, renames, running_system
+from coordinator.mic.config import active_grants, compiling, kept_source, recompiled, renames, running_system
 from coordinator.mic.request import context, rollout
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
@@ -203,7 +203,7 @@ async def _compare_with_source(
         or not kept_source.contents_differ(await kept_source.current(ctx), ready.texts)
     ):
         return ready
-    if ctx.root.state.rollouts_in_progress:
+    if ctx.root.state.rollouts_in_progress and not await active_grants.differ_from(ctx, ready.texts):
         return with_warning(ready, SOURCE_NOT_STORED, "apply the document again after the rollout has ended")
     message = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
     return with_warning(msgspec.structs.replace(ready, has_new_source=True), message, "")

@@ -86,8 +86,10 @@ async def _divide(
         await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
     )
     if pinned.digest == active.digest:
-        if pin := await _part_for_pin(ctx, change, new, active):
-            return [pin]
+        if part := await _part_for_pin(ctx, change, new, active) or await _part_for_grants(
+            ctx, change, new, active
+        ):
+            return [part]
         await _check_no_edit_is_dropped(ctx, change, new, active)
         return await _parts_for_unchanged_request(ctx, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
@@ -323,6 +325,22 @@ async def _alters_roles(ctx: context.RequestContext, texts: kept_source.Texts, s
         new, diff.difference, old.document, new.document, ctx.catalogue
     )
     return bool(difference.roles)
+
+
+async def _part_for_grants(
+    ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
+) -> ReleasePart | None:
+    """Return the part for a change of the grants that alters no role. It must not wait for the rollouts of the teams,
+    because a team can keep its rollout in progress for ever.
+    """
+    if not (document.has_new_source and ctx.state.rollouts_in_progress):
+        return None
+    sections = await section_history.differing_sections(active.texts, document.texts)
+    if any(name in sections - {_SHARED} for name, latest in ctx.state.tracks.items() if latest.staged):
+        return None
+    return await _part(
+        ctx, change, _SectionGroup(sections, document, diff.Difference(), frozenset((_SHARED,)))
+    )
 
 
 async def _parts_for_unchanged_request(
