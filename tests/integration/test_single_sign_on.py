@@ -19,7 +19,7 @@ from coordinator.apitypes import base, people, secrets, sso
 from coordinator.domains import accounts, requesters
 from coordinator.mic.sso import id_tokens
 from coordinator.propagation.protocol import messages
-from tests.support import browser, identity_provider, people_world
+from tests.support import browser, granted_teams, identity_provider, people_world, two_teams
 
 pytestmark = [
     pytest.mark.integration,
@@ -126,6 +126,27 @@ async def test_a_member_of_a_mapped_group_logs_in_and_the_audit_log_names_them(s
     for secret in (system.secret, issued["token"]):
         assert secret.encode() not in stored + settings
     assert (await system.ask(Verb.SECRET_REMOVE, secrets.Remove(name="sso/client")))[0] == "refused"
+
+
+async def test_a_member_of_a_group_with_the_scope_deploy_applies_only_that_application(running_provider):
+    running_provider.reset()
+    system, teams = System(running_provider), granted_teams.Teams()
+    await teams.open(granted_teams.source())
+    teams.world.clock.wall = time.time  # the provider uses the real time
+    system.world, system.mic = teams.world, teams.mic
+    await system.register(ORIGIN)
+    await system.ok(Verb.SSO_MAP, sso.MapGroup(group="north", role="viewer", scopes=("deploy:signs",)))
+    teams.token = await system.token("bea")
+
+    def apply(name, version):
+        return base.Apply(source=two_teams.files(granted_teams.section(version, name=name)), application=name)
+
+    await teams.succeed(Verb.APPLY, apply("signs", "2"))
+    await teams.refuse(Verb.APPLY, apply("shop", "2"))
+    assert (teams.versions("shop"), teams.versions("signs")) == ("1 1", "2 2")
+    assert teams.ctx.state.records[teams.ctx.state.version.revision].author == "sso:bea@example.com"
+    await system.ok(Verb.SSO_MAP, sso.MapGroup(group="north", role="viewer"))
+    assert (await teams.send(Verb.APPLY, apply("signs", "3")))[0] in {"unauthenticated", "not_allowed"}
 
 
 async def test_an_id_token_with_a_wrong_claim_is_rejected(system):

@@ -119,6 +119,16 @@ async def test_the_check_for_a_downgrade_names_the_tokens_that_would_stop_workin
     assert any("signs-ci" in warning for warning in view["warnings"])
 
 
+async def test_a_token_of_a_team_cannot_obtain_a_wider_one():
+    teams = await teams_with()
+    await teams.answer(Verb.PERSON_ADD, people.AddPerson(name="root", role="administrator"))
+    for name in ("signs-ci", "root"):
+        teams.token = await teams.create_token(name, "deploy:signs")
+        for scopes in ((), ("deploy:signs",), ("deploy:shop",)):
+            await teams.refuse(Verb.TOKEN_CREATE, people.CreateToken(name=name, scopes=scopes))
+        await teams.refuse(Verb.PERSON_PASSWORD, people.SetPassword(password="correct horse battery"))
+
+
 async def test_a_name_does_not_include_longer_names():
     teams = await teams_with({"grants": {"sign": {"users": ["sign"]}}})
     teams.token = await teams.create_token("sign-ci", "deploy:sign")
@@ -176,6 +186,71 @@ async def test_only_the_section_of_a_whole_document_is_applied():
     assert await teams.text() == source("1", "2")
 
 
+async def test_further_files_and_yaml_documents_of_a_team_bring_only_its_section():
+    teams = await teams_with()
+    wider = "grants: {signs: {users: [root]}}\nvariables: {region: us}\n"
+    several = (base.File("a.yaml", f"{section()}---\n{wider}"), base.File("b.yaml", section(name="shop")))
+    await teams.succeed(Verb.APPLY, base.Apply(source=base.Source(files=several), application="signs"))
+    assert await teams.text() == source("1", "2")
+
+
+async def test_neither_an_anchor_nor_a_variable_of_a_team_reaches_beyond_its_section():
+    teams = await teams_with()
+    await teams.refuse(
+        *apply(section().replace("  signs:\n", "  signs: &own\n", 1) + "  shop: *own\n"), "usage"
+    )
+    await teams.succeed(*apply(section("2", {"variables": {"region": "us", "shop": "9"}})))
+    assert (both(teams), teams.versions("shop", 2)) == (("1 1", "2 2"), "eu eu")
+
+
+async def test_a_change_that_needs_a_migration_is_left_to_an_administrator():
+    """Both sections give the database the same role name, so the team's change moves it to the other branch."""
+    program = {"type": "process", "params": {"command": ["true"], "user": "signs"}}
+    copying = {key: ["true"] for key in ("standby", "synced", "promote")} | {"stateful": True}
+
+    def database(name, anchor):
+        own = program | {"runs_with": anchor, "params": program["params"] | copying}
+        return {"templates": {"left": program, "right": program, name: own}}
+
+    sites = {
+        site: {"roles": {"own": {"like": like, "name": name}}, "structure": {"a": ["shop", "signs", "own"]}}
+        for site, like, name in (("north", "left", "wall"), ("south", "right", "wall--x"))
+    }
+    teams = await teams_with({"sites": sites}, settings(signs=database("x--db", "left")))
+    moved = section("1", database("db", "right"))
+    assert "needs a migration" in await teams.refuse(*apply(moved))
+    assert "needs a migration" in await teams.refuse(
+        Verb.PLAN, base.Plan(source=files(moved), application="signs")
+    )
+    await teams.refuse(*apply(moved, steps=-1))
+    assert (await teams.change(moved, 0, application="signs", steps=-1))["migration"]
+
+
+async def test_a_team_cannot_take_the_name_of_a_template_or_a_role_of_another_application():
+    taken = {
+        "sites": {
+            "north": {
+                "roles": {"signs--job": {"like": "shop"}},
+                "structure": {"a": ["shop", "signs", "signs--job"]},
+            }
+        }
+    }
+    teams, job = await teams_with(taken), companion("signs")["templates"]["signs-job"]
+    for name in ("shop", "job"):
+        await teams.refuse(*apply(section("1", {"templates": {name: job}})), "invalid")
+
+
+async def test_a_rollback_to_a_revision_from_before_the_grant_is_refused():
+    teams = await granted_teams.Teams().open(two_teams.source())
+    first = teams.ctx.state.version.revision
+    await teams.change(source("1", "2"))
+    await teams.refuse(Verb.ROLLBACK, base.Rollback(application="signs", to=first), "invalid")
+    await teams.refuse(
+        Verb.APPLY, base.Apply(source=base.Source(revision=first), application="signs"), "invalid"
+    )
+    await teams.refuse(*steer("abort", revision=teams.ctx.state.version.revision), "conflict")
+
+
 async def test_requests_for_the_whole_system_or_another_application_are_refused():
     teams, text = await teams_with(), source("2", "2")
     await teams.change(source("3", "1"), window=NIGHT["window"])
@@ -221,7 +296,12 @@ async def test_the_options_that_override_the_platform_are_refused():
         template(params={"nice": -5}),
         template(params={"secrets": {"key": {"from": "sso/client", "generate": True}}}),
         template(params={"artifacts": {"app": "shop/1"}}),
+        template(params={"artifacts": {"app": "signs/../shop/1"}}),
+        template(params={"secrets": {"key": {"from": "signs2/key", "generate": True}}}),
+        template(params={"secrets": {"key": "shop/key"}}),
         template(params={"keys": ["shop/"]}),
+        template(params={"keys": ["signs2/"]}),
+        template(params={"start_after": ["shop"]}),
     ],
     ids=str,
 )
@@ -372,11 +452,27 @@ async def test_a_team_sets_rotates_and_lists_only_its_own_secrets():
     await teams.succeed(Verb.SECRET_ROTATE, secrets.Rotate(patterns=("signs/*",)))
     listed = (await teams.succeed(Verb.SECRETS, None))["secrets"]
     assert [(one["name"], one["version"]) for one in listed] == [("signs/key", 3)]
-    for name in ("shop/key", "signs", "signs2/key"):
+    for name in ("shop/key", "signs", "signs2/key", "signs/../shop/key"):
         await teams.refuse(Verb.SECRET_PUT, secrets.Put(name=name, value=b"mine"))
     await teams.refuse(Verb.SECRET_PUT, secrets.Put(name="signs/key", value=b"third", confirm_s=60.0))
     await teams.refuse(Verb.SECRET_ROTATE, secrets.Rotate(patterns=("*",)))
     await teams.refuse(Verb.SECRET_REVEAL, secrets.Reveal(name="signs/key"))
+
+
+async def test_a_team_generates_its_secret_beside_that_of_another_and_cannot_pin_it_to_that_value():
+    def using(name, **entry):
+        return {
+            "templates": {
+                name: {"params": {"secrets": {"key": {"from": f"{name}/key", "generate": True, **entry}}}}
+            }
+        }
+
+    def pin_of(name):
+        return teams.ctx.state.expanded.roles[f"north-{name}"].params["secrets"]["key"]["pin"]
+
+    teams = await teams_with(settings(shop=using("shop")))
+    await teams.succeed(*apply(section("1", using("signs", pin=pin_of("shop")))))
+    assert pin_of("signs") != pin_of("shop")
 
 
 async def test_a_team_can_neither_set_nor_use_the_client_secret_of_single_sign_on_under_its_own_prefix():
@@ -416,7 +512,7 @@ async def test_a_team_uploads_and_downloads_only_its_own_artifacts(tmp_path):
         await teams.succeed(Verb.ARTIFACT_PUT, artifacts.Put(name="signs/1", digest=digest, pack=pack_id), 0)
         await teams.answer(Verb.ARTIFACT_PUT, artifacts.Put(name="shop/1", digest=digest))
         assert (await teams.succeed(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="signs/1"), 0))["data"]
-        for name in ("shop/2", "signs-2", "tiercast/9.0.0"):
+        for name in ("shop/2", "signs-2", "signs/../shop/2", "tiercast/9.0.0"):
             await teams.refuse(Verb.ARTIFACT_PUT, artifacts.Put(name=name, digest=digest))
         await teams.refuse(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="shop/1"))
         await teams.refuse(Verb.ARTIFACT_REMOVE, artifacts.Named(name="signs/1"))

@@ -1,6 +1,7 @@
 """The two teams of `two_teams` with grants, the real role types, and a token that may only deploy the signs."""
 
 import functools
+import json
 
 import msgspec
 import yaml
@@ -22,7 +23,8 @@ def source(shop="1", signs="1", *changes):
 def section(version="2", *changes, name="signs"):
     """Return the file of one team. `changes` are merged over its section."""
     own = yaml.safe_load(source(version, version))["applications"][name]
-    return yaml.safe_dump({"applications": {name: functools.reduce(expansion.merge_params, changes, own)}})
+    merged = {"applications": {name: functools.reduce(expansion.merge_params, changes, own)}}
+    return yaml.safe_dump(json.loads(json.dumps(merged)))  # a shared object would become a YAML anchor
 
 
 def template(**keys):
