@@ -73,6 +73,8 @@ async def propose(
         is_irreversible=migration_plan is not None
         and any(step.final or step.action for step in migration_plan.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
+        is_of_team=caller.team is not None,
+        overruled_teams=await policy_inputs.overruled_teams(ctx, change, document, change_plan.difference),
     )
     resolved, change_plan = _resolve_policy(ctx, change, (requested, document), change_plan, facts)
     return request.Proposal(

@@ -19,7 +19,7 @@ from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import engine, owed_records, transaction, undo_notes
-from coordinator.mic.rollout.planning import conditions, guards, strategy
+from coordinator.mic.rollout.planning import conditions, guards, strategy, team_limits
 from coordinator.mic.rollout.reports import forecast
 from coordinator.mic.rollout.tracks import composition, request, scopes, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
@@ -82,6 +82,21 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
     """Build the transaction that starts a change, without committing it. A plan, a dry run and an apply all use this
     function, so they describe the same state.
     """
+    built, team = await _build(ctx, proposal), proposal.caller.team
+    txn, response = built.txn, built.response
+    if team is None or not (
+        left := await team_limits.servers_left_waiting(txn.ctx, team, proposal, txn.state)
+    ):
+        return built
+    txn.keep_waiting(left)
+    warning = (
+        f"this change cannot hurry {team_limits.describe_waits(txn.ctx, left)}, so it waits there too; "
+        "only an administrator can end that wait"
+    )
+    return BuiltChange(txn, msgspec.structs.replace(response, warnings=(*response.warnings, warning)))
+
+
+async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
     change, document, running = proposal.request, proposal.document, proposal.running
     txn = transaction.Transaction(ctx, proposal.caller, change.digest)
     txn.store_secrets((*change.rotations, *proposal.requested.generated))
@@ -133,7 +148,10 @@ async def _pass_rollout(
             await engine.overtake_rollout(txn, running, revision, policy, proposal.staged, proposal.amendment)
         )
     if proposal.is_pin_or_rotation and revision.difference.roles and not policy.is_plain:
-        owed_records.watch_passing_change(txn, _record_without_steps(txn.ctx, proposal))
+        record = await _mark_shared_part_change(
+            txn.ctx, _record_without_steps(txn.ctx, proposal), revision.document
+        )
+        owed_records.watch_passing_change(txn, record)
     state = txn.state
     traceparent = trace_context.rollout_header(proposal.caller.trace, state.rollout)
     return base.Applied(
@@ -190,8 +208,7 @@ async def _begin(
 ) -> rollout_record.Record:
     ctx, record = txn.ctx, _record(txn.ctx, proposal)
     await planning.yield_if_large(revision.document)
-    if record.is_staged and ctx.applications:
-        record = await _mark_shared_part_change(ctx, record, revision.document)
+    record = await _mark_shared_part_change(ctx, record, revision.document)
     if record.migration is None:
         record = await engine.begin(txn, record, revision)
         if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything
@@ -213,12 +230,13 @@ async def _begin(
 async def _mark_shared_part_change(
     ctx: context.RequestContext, record: rollout_record.Record, document: document_source.Prepared
 ) -> rollout_record.Record:
-    """Note whether a staged release changes the shared part. Raises `ConflictError` if another one does so too."""
-    if not await composition.changes_shared_part(await secret_pins.active_document(ctx), document):
-        return record
-    if other := next(
-        (one for one in write_back.other_tracks_staged_rollouts(ctx) if one.changes_shared_part), None
+    """Note whether a release changes the shared part. Raises `ConflictError` if two staged releases would do so."""
+    if not ctx.applications or not await composition.changes_shared_part(
+        await secret_pins.active_document(ctx), document
     ):
+        return record
+    others = write_back.other_tracks_staged_rollouts(ctx) if record.is_staged else ()
+    if other := next((one for one in others if one.changes_shared_part), None):
         raise guards.rollout_conflict_error(
             other, ", and both changes edit the document outside `applications`"
         )

@@ -205,7 +205,7 @@ async def _start_releases(
 async def _check_shared_windows(
     ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.ReleasePart]
 ) -> None:
-    if calls := await shared_windows.waiting_calls(ctx):
+    if calls := await team_limits.unprotected_calls(ctx, caller, await shared_windows.waiting_calls(ctx)):
         releases = [
             (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
         ]

@@ -87,6 +87,8 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     skip_frozen: bool = False
     origins: Mapping[str, PolicyValueSource] = {}
     """The origin of each setting, by its name in the `rollout` section."""
+    is_of_team: bool = False
+    """Whether a team's token has started the release, which therefore hurries no change of the platform."""
 
     @property
     def has_replaced(self) -> bool:
@@ -212,7 +214,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     applications: tuple[str, ...] = ()
     """The applications that take part in the release, or nothing for the whole system."""
     changes_shared_part: bool = False
-    """Whether a staged release changes the document outside the sections of its applications."""
+    """Whether the release changes the document outside the sections of its applications."""
 
     @property
     def is_system_wide(self) -> bool:

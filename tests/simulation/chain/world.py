@@ -94,8 +94,8 @@ class World:
         first tries its own commands with its own token.
         """
         if self.team_token and not (token or on or must) and applications.team_named(words) == "signs":
-            result = self.tiercast(*words, given=given, quiet=quiet, token=self.team_token)
-            if result.status != NOT_ALLOWED:
+            result = self._as_team(words, given, quiet)
+            if result is not None:
                 return result
         machine = on or self.desk
         if not machine.is_on:
@@ -128,6 +128,18 @@ class World:
     def number(self):
         """The number of the next change."""
         return len(self.records.requests)
+
+    def _as_team(self, words, given, quiet):
+        """Run a command with the team's token. Return None if the team needs the operator, because the token is not
+        allowed to run the command, or could not make it take effect on every server.
+        """
+        if words[0] in {"apply", "rollback"}:
+            trial = self.tiercast(*words, "--dry-run", given=given, quiet=True, token=self.team_token)
+            self.effects -= trial.status not in REFUSED
+            if "only an administrator can end that wait" in trial.output + trial.errors:
+                return None
+        result = self.tiercast(*words, given=given, quiet=quiet, token=self.team_token)
+        return None if result.status == NOT_ALLOWED else result
 
     def request(self, kind, words, wanted=None, secrets=None, **how):
         """Run a command that changes what the servers should run, and tell the checker what it asks for."""

@@ -152,6 +152,7 @@ async def _stop_or_revert_owed(
             reverted = msgspec.structs.replace(record, reverted_automatically=True)
             txn.operations.append(await reverts.record_operation(ctx, record, reason))
             await engine.revert_owed(txn, reverted, message, engine.FAILED)
+            await txn.limit_to_team(record, is_revert=True)
             await txn.for_whole_system()
         except (errors.RefusedError, errors.NotFoundError) as problem:
             reason = f"{reason}; the automatic revert is not possible: {problem.message}"
@@ -226,6 +227,7 @@ async def commit_decision(
     txn.detail = f"revision {record.first_version.revision}: skipped a wait"
     try:
         txn.save(await _apply_decision(txn, record, decision, observed))
+        await txn.limit_to_team(record, is_revert=isinstance(decision, decide.Revert))
         await txn.for_whole_system()
     except (errors.RefusedError, errors.NotFoundError) as problem:
         is_temporary = isinstance(problem, request.RuleViolationError) and returning.may_pass_after_reconnect(

@@ -22,6 +22,7 @@ from coordinator.mic.rollout.actions import history_entries, state_writes
 from coordinator.mic.rollout.planning import (
     faults,
     owed_releases,
+    platform_waits,
     restart_queue,
     returns,
     strategy,
@@ -566,6 +567,21 @@ class Transaction:
             self._update(content=self.state.content.with_object(current))
         else:
             self.sign_new_target()
+
+    def keep_waiting(self, waits: platform_waits.Waits) -> None:
+        """Keep the transaction from ending the wait of these servers for a change of the platform."""
+        if hurried := platform_waits.hurried_servers(self.ctx, waits, self.state):
+            restored = {server: waits[server] for server in hurried}
+            self.set_restart_policy(platform_waits.with_restored_waits(self.ctx, self.state, restored))
+
+    async def limit_to_team(self, record: rollout_record.Record, *, is_revert: bool) -> None:
+        """Keep what the coordinator does for a team's release within that team's rights. Raises `RefusedError` if an
+        automatic revert exceeds them.
+        """
+        if is_revert:
+            await team_limits.check_automatic_revert(self.ctx, record, self._documents.values())
+        if record.policy.is_of_team:
+            self.keep_waiting(await platform_waits.waiting_servers(self.ctx))
 
     async def check_team_limits(self) -> None:
         await team_limits.check_transaction(self.ctx, self.caller, self.state, self._documents.values())

@@ -111,10 +111,13 @@ def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozen
 
 
 def is_replaced_by(record: Record, successor: Record) -> bool:
-    """Return whether a halted release holds no server back from a later release, because of the setting `replace`."""
+    """Return whether a halted release holds no server back from a later release, because of the setting `replace`. A
+    team's release replaces only the releases of its own section.
+    """
     return (
         record.is_halted
         and successor.policy.has_replaced
+        and not (successor.policy.is_of_team and record.changes_shared_part)
         and record.own_revision < successor.first_version.revision
     )
 

@@ -8,12 +8,12 @@ from coordinator import errors
 from coordinator.config import maintenance_windows, model, rollout_settings, topology
 from coordinator.config.applications import DEFAULT
 from coordinator.config.changes import application_changes, diff, transition
-from coordinator.mic.config import running_system
+from coordinator.mic.config import active_grants, document_source, running_system, secret_pins
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import owed_releases, strategy, windows
 from coordinator.mic.rollout.rules import joint_settings, policy
-from coordinator.mic.rollout.tracks import request, scopes
+from coordinator.mic.rollout.tracks import composition, request, scopes
 from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects
 
@@ -35,6 +35,35 @@ async def situation_for_change(
         restores_untried=bool(restored) and await contains_untried_release(ctx, restored),
         implies_keep=implies_keep(ctx, document, change.applications),
     )
+
+
+async def overruled_teams(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+    difference: diff.Difference,
+) -> tuple[str, ...]:
+    """Return the applications with a grant whose `auto_revert` alone would undo a change that is not only theirs. A team
+    can make its programs fail, so that setting would let it undo the changes of others.
+    """
+    document, granted = requested.document, await active_grants.granted_applications(ctx)
+    if not granted or rollout_settings.of_document(document).auto_revert:
+        return ()
+    concerned = (
+        change.applications
+        if len(change.applications) == 1
+        else sections_in_service(ctx, document, difference)
+    )
+    reverting = tuple(
+        name for name in concerned if rollout_settings.of_application(document, name).auto_revert
+    )
+    if not reverting or not granted.issuperset(reverting):
+        return ()
+    active = await secret_pins.active_document(ctx)
+    is_own = len(change.applications or concerned) == 1 and not await composition.changes_shared_part(
+        active, requested
+    )
+    return () if is_own else reverting
 
 
 def implies_keep(

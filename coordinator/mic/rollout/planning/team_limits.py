@@ -1,35 +1,38 @@
 """Keeps the releases that a team's token starts or controls within the team's application.
 
-A *foreign* release alters the application's roles from outside its section: it is a joint release, or it edits the
-shared part. The checks do nothing unless `caller.team` is set.
+The checks do nothing unless `caller.team` is set. `platform_waits` defines a *foreign* change.
 
 Invariants of a team's transaction:
 
 - It runs on the application's own track, and its revisions change only the application's section.
 - It neither ends, pauses nor resumes a foreign release, and it keeps a revision that an administrator has prepared.
-- No server starts a foreign release outside its window, or although that release is halted.
+- No server starts a foreign change outside its window, or although its release is halted.
 """
 
-from collections.abc import Iterable, Sequence
-
-import msgspec
+from collections.abc import Collection, Iterable
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
 from coordinator.config import application_parts, applications, expansion, grants, model, secret_references
+from coordinator.config.changes import diff
 from coordinator.domains import sso
 from coordinator.mic.config import active_grants, document_source, plan, secret_pins, section_history
+from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, deploy_rules, tracks
-from coordinator.mic.request import rollout as history
-from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import conditions, guards, owed_releases, selection
-from coordinator.mic.rollout.tracks import composition, request, scopes
+from coordinator.mic.restarts import pending, rotations
+from coordinator.mic.rollout.planning import (
+    conditions,
+    guards,
+    platform_waits,
+    selection,
+    shared_windows,
+    windows,
+)
+from coordinator.mic.rollout.tracks import composition, request
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
-from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import wording
 
-_Conditions = objects.RestartConditions
 _ASK = "ask an administrator to apply the change"
 _WAIT = "try again when that release has finished, or ask an administrator"
 
@@ -70,19 +73,21 @@ async def check_steering(ctx: context.RequestContext, caller: context.Caller, ac
     if own.track not in team.applications:
         subject = guards.describe(named[-1]) if named else "that release"
         raise deploy_rules.refusal(team.applications, f"{subject} is not the team's own release")
-    for record in await _foreign_releases(own):
+    for record in await platform_waits.foreign_releases(own):
         if record in named and (action.revision or record.id == getattr(latest.record, "id", "")):
             raise _foreign_error(team, record, "act on")
-        windows = (one.period for one in (await _waiting_servers(own, record)).values())
-        if action.now and (not record.activated or any(windows)):
+        if action.now and not record.activated:
             raise _foreign_error(team, record, "hurry")
+    waits = await platform_waits.waiting_servers(own) if action.now else {}
+    if waiting := {server: wait for server, wait in waits.items() if wait.window}:
+        raise _hurry_error(own, team, waiting, suggests_window=False)
 
 
 async def own_releases(
     ctx: context.RequestContext, caller: context.Caller, records: list[Record]
 ) -> list[Record]:
     """Return those of the `records` that the caller may control."""
-    foreign = () if caller.team is None else await _foreign_releases(ctx)
+    foreign = () if caller.team is None else await platform_waits.foreign_releases(ctx)
     return [one for one in records if one not in foreign]
 
 
@@ -91,7 +96,7 @@ async def controllable_release_ids(ctx: context.RequestContext, caller: context.
     result: list[str] = []
     for name in sorted(await active_grants.deployable_by(ctx, caller.person)):
         own = tracks.context_for_track(ctx, name)
-        foreign = await _foreign_releases(own)
+        foreign = await platform_waits.foreign_releases(own)
         result += (one.id for one in own.state.latest_rollout.unfinished if one not in foreign)
     return tuple(result)
 
@@ -113,36 +118,64 @@ async def check_transaction(
     if documents and whole.prepared and not any(latest.staged for latest in whole.tracks.values()):
         cause = f"it would withdraw revision {whole.prepared.record.revision}, which an administrator has prepared"
         raise deploy_rules.refusal(team.applications, cause, _WAIT)
-    for record in await _foreign_releases(ctx):
+    for record in await platform_waits.foreign_releases(ctx):
         if _is_disturbed(ctx, record, after):
             raise _foreign_error(team, record, "end or alter")
-        await _check_not_hurried(ctx, team, record, after, documents)
+        if not record.activated and _entries_of(ctx, record, ctx.state) != _entries_of(ctx, record, after):
+            raise _foreign_error(team, record, "hurry")
+    waits = await platform_waits.waiting_servers(ctx)
+    if hurried := platform_waits.hurried_servers(ctx, waits, after):
+        raise _hurry_error(ctx, team, {server: waits[server] for server in hurried})
     for document in documents:
         await _check_document(ctx, team, document)
+
+
+async def check_automatic_revert(
+    ctx: context.RequestContext, record: Record, documents: Iterable[document_source.Prepared]
+) -> None:
+    """Raise `RefusedError` if the automatic revert of a section would do more than the team's own abort may do. A team
+    can make its programs fail, and must not get back a grant that has been narrowed since the release.
+    """
+    if ctx.track not in await active_grants.granted_applications(ctx) or await platform_waits.is_foreign(
+        ctx, record
+    ):
+        return
+    for document in documents:
+        try:
+            await _changed_sections(ctx, frozenset((ctx.track,)), document)
+        except errors.NotAllowedError:
+            raise errors.RefusedError(
+                f"the earlier section of {ctx.track} does not fit its grant or the rest of the active document"
+            ) from None
 
 
 async def _check_document(
     ctx: context.RequestContext, team: context.Team, document: document_source.Prepared
 ) -> None:
+    await _check_size(team, document, await _changed_sections(ctx, team.applications, document))
+    await _check_no_sso_secret(ctx, team, document)
+
+
+async def _changed_sections(
+    ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
+) -> frozenset[str]:
+    """Return the sections that a document changes. Raises `NotAllowedError` unless they are a team's `own`."""
     active = await secret_pins.active_document(ctx)
     if not composition.all_have_sources(active, document):
         cause = "the new revision would have no source files, so its grants cannot be checked"
-        raise deploy_rules.refusal(
-            team.applications, cause, "apply the application's file with --app instead"
-        )
+        raise deploy_rules.refusal(own, cause, "apply the application's file with --app instead")
     changed = await section_history.differing_sections(active.texts, document.texts)
     changed |= await plan.run_in_thread_if_large(
         document, application_parts.changed_applications, active.document, document.document
     )
     if await composition.changes_shared_part(active, document):
         changed |= {applications.DEFAULT}
-    if others := sorted(changed - ({ctx.track} if ctx.track else team.applications)):
+    if others := sorted(changed - ({ctx.track} if ctx.track else own)):
         parts = (
             "the document outside `applications`" if one == applications.DEFAULT else one for one in others
         )
-        raise deploy_rules.refusal(team.applications, f"it would also change {wording.listing(parts)}", _ASK)
-    await _check_size(team, document, changed)
-    await _check_no_sso_secret(ctx, team, document)
+        raise deploy_rules.refusal(own, f"it would also change {wording.listing(parts)}", _ASK)
+    return changed
 
 
 async def _check_no_sso_secret(
@@ -170,23 +203,6 @@ async def _check_size(
             raise deploy_rules.refusal(team.applications, cause, "move large texts into an artifact")
 
 
-async def _foreign_releases(ctx: context.RequestContext) -> list[Record]:
-    """Return the unfinished foreign releases of the application of a track."""
-    joint = ctx.root.state.latest_rollout.unfinished
-    result = [one for one in joint if not one.applications or ctx.track in one.applications]
-    own = ctx.state.latest_rollout.unfinished if ctx.track else ()
-    return result + [one for one in own if await _edits_shared_part(ctx, one)]
-
-
-async def _edits_shared_part(ctx: context.RequestContext, record: Record) -> bool:
-    """A release whose revisions are no longer stored counts as foreign."""
-    if not record.activated:
-        return record.changes_shared_part
-    revision = record.own_revision
-    parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
-    return not parent or applications.DEFAULT in await section_history.edited_sections(ctx, parent, revision)
-
-
 def _is_disturbed(ctx: context.RequestContext, record: Record, after: mic_state.State) -> bool:
     """Return whether a transaction ends a release, changes its state or gives its stages another document."""
     before = ctx.state.latest_rollout
@@ -199,99 +215,127 @@ def _is_disturbed(ctx: context.RequestContext, record: Record, after: mic_state.
     if (
         successor is not None
         and successor != before.staged
-        and owed_releases.is_replaced_by(later, successor)
+        and successor.policy.has_replaced
+        and later.is_halted
     ):
         return True
     is_restaged = not record.activated and later.version != record.version
     return is_restaged or (later.state, later.ignores_window) != (record.state, record.ignores_window)
 
 
-async def _waiting_servers(ctx: context.RequestContext, record: Record) -> dict[names.ServerId, _Conditions]:
-    """Return the conditions of each server on which the application has yet to start an activated release."""
-    if record.is_replaced or not record.activated:
-        return {}
-    scope = await scopes.of_revision(ctx, record.own_revision)
-    affected = ctx.state.document.servers if scope is None else scope.servers
-    return _owed_conditions(
-        ctx, ctx.state, owed_releases.unstarted_servers(ctx.convergence, record, affected)
-    )
-
-
-def _owed_conditions(
-    ctx: context.RequestContext, state: mic_state.State, servers: Iterable[names.ServerId]
-) -> dict[names.ServerId, _Conditions]:
-    """Return the conditions under which servers start the active revision of `state`. A server's next restart may be
-    an earlier one, for an urgent fix.
+async def servers_left_waiting(
+    ctx: context.RequestContext,
+    team: context.Team,
+    proposal: request.Proposal,
+    after: mic_state.State,
+) -> platform_waits.Waits:
+    """Return the servers that must keep waiting for a foreign change, although a team's change would end their wait.
+    Raises `NotAllowedError` if the change cannot go ahead without them.
     """
-    result, changes = {}, pending.changes_of(ctx, state)
-    for server in servers:
-        entry, running = ctx.convergence.targets[server], pending.running_revision(ctx, server)
-        owed = restarts.combine_conditions(
-            one.change.conditions
-            for one in changes
-            if entry.name in one.servers
-            and restarts.applies_to_switch(one.change, running, state.version.revision)
-        )
-        if owed is not None:
-            period = restarts.maintenance_window_text(owed, entry.site, state.document)
-            result[server] = msgspec.structs.replace(owed, period=period)
+    waits, targets = await platform_waits.waiting_servers(ctx), ctx.convergence.targets
+    instead, staged = platform_waits.hurried_servers(ctx, waits, after), after.latest_rollout.staged
+    is_staged = staged is not None and staged != ctx.state.latest_rollout.staged and not proposal.passes
+    if (
+        is_staged
+    ):  # the controller activates the release later, so this transaction does not show all its effects
+        instead |= _windows_after_activation(ctx, proposal.policy, proposal.document.document, waits)
+    left, difference = {server: waits[server] for server in instead}, proposal.plan.difference
+    affected = {server for server, entry in targets.items() if entry.name in difference.affected_servers}
+    if left and (
+        proposal.is_unchanged
+        or any(instead.values())  # the team has asked for a window that the servers would not keep
+        or (affected and affected <= left.keys())
+        or (is_staged and any(ctx.convergence.facts[server].links for server in affected & left.keys()))
+        or _separates_coupled_servers(ctx, difference, after, left)
+    ):
+        raise _hurry_error(ctx, team, left)
+    return left
+
+
+def _windows_after_activation(
+    ctx: context.RequestContext, policy: Policy, document: model.Document, waits: platform_waits.Waits
+) -> dict[names.ServerId, str]:
+    """Return the servers whose window the activation of a staged release would end or replace, with the new window."""
+    result = {}
+    for server, wait in waits.items():
+        own = conditions.window_of(ctx, policy, document, ctx.convergence.targets[server].site)
+        if wait.window and (conditions.opens_all_windows(policy) or own not in {"", wait.window}):
+            result[server] = own
     return result
 
 
-async def _check_not_hurried(
+def _separates_coupled_servers(
+    ctx: context.RequestContext,
+    difference: diff.Difference,
+    after: mic_state.State,
+    left: Collection[names.ServerId],
+) -> bool:
+    """Return whether some servers must start a move, a new port or a new secret together with those that are `left`."""
+    entries = ctx.convergence.targets.values()
+    waiting = {ctx.convergence.targets[server].name for server in left}
+    moving = conditions.changed_servers(freezes.indivisible_changes(ctx, difference))
+    calls = windows.changed_references(ctx.state.expanded, difference)
+    if moving & waiting or any(
+        (caller.server in waiting) != (callee.server in waiting) for caller, callee in calls
+    ):
+        return True
+    rotating = rotations.servers_sharing_secret(ctx, difference, has_stages=False).union(
+        *(
+            one.servers
+            for one in pending.drop_started(ctx, pending.changes_of(ctx, after))
+            if one.change.conditions.rotates
+        )
+    )
+    sites = {entry.site for entry in entries if entry.name in rotating and entry.name in waiting}
+    return any(
+        entry.site in sites and entry.name in rotating and entry.name not in waiting for entry in entries
+    )
+
+
+async def unprotected_calls(
+    ctx: context.RequestContext, caller: context.Caller, calls: list[shared_windows.Call]
+) -> list[shared_windows.Call]:
+    """Return the waiting calls between applications that a caller's change could separate. A team's change cannot do so
+    on a server that keeps waiting for the platform.
+    """
+    kept: set[tuple[str, names.ServerName]] = set()
+    for name in caller.team.applications if caller.team is not None and calls else ():
+        own = tracks.context_for_track(ctx, name)
+        waits = await platform_waits.waiting_servers(own)
+        kept.update(
+            (name, own.convergence.targets[server].name) for server, wait in waits.items() if wait.window
+        )
+    return [
+        call
+        for call in calls
+        if not any((side.application, side.placed.server) in kept for side in (call.caller, call.callee))
+    ]
+
+
+def describe_waits(ctx: context.RequestContext, waits: platform_waits.Waits) -> str:
+    """Name the foreign changes for which some servers wait, as in `revision 7, which b1-a must still start`."""
+    servers = sorted(ctx.convergence.targets[server].name for server in waits)
+    subjects = sorted({wait.subject for wait in waits.values()})
+    return f"{wording.listing(subjects)}, which {wording.listing(servers)} must still start"
+
+
+def _hurry_error(
     ctx: context.RequestContext,
     team: context.Team,
-    record: Record,
-    after: mic_state.State,
-    documents: Sequence[document_source.Prepared],
-) -> None:
-    """A server runs one revision of an application, so the team's change carries every earlier one that the server owes."""
-    if not record.activated and _entries_of(ctx, record, ctx.state) != _entries_of(ctx, record, after):
-        raise _foreign_error(team, record, "hurry")
-    waiting = await _waiting_servers(ctx, record)
-    later, staged = _owed_conditions(ctx, after, waiting), after.latest_rollout.staged
-    new = next((one.document for one in documents if staged and one.digest == staged.steps[0].digest), None)
-    hurried = [
-        server
-        for server, owed in waiting.items()
-        if _starts_earlier(owed, later.get(server), is_halted=record.is_halted)
-        or (staged and new and _will_replace_window(ctx, staged.policy, new, server, owed.period))
-    ]
-    if hurried:
-        servers = wording.listing(sorted(ctx.convergence.targets[server].name for server in hurried))
-        window = "" if record.is_halted else waiting[hurried[0]].period
-        hint = f"let your change wait too, with --window {window!r}; or {_WAIT}" if window else _WAIT
-        cause = f"it would hurry {guards.describe(record)}, which {servers} must still start"
-        raise deploy_rules.refusal(team.applications, cause, hint)
+    waits: platform_waits.Waits,
+    *,
+    suggests_window: bool = True,
+) -> errors.NotAllowedError:
+    first = next(iter(waits.values()))
+    window = first.window if suggests_window and not first.is_halted else ""
+    hint = f"let your change wait too, with --window {window!r}; or {_WAIT}" if window else _WAIT
+    return deploy_rules.refusal(team.applications, f"it would hurry {describe_waits(ctx, waits)}", hint)
 
 
 def _entries_of(
     ctx: context.RequestContext, record: Record, state: mic_state.State
 ) -> list[pending.PendingChange]:
     return [one for one in pending.changes_of(ctx, state) if one.change.revision == record.version.revision]
-
-
-def _will_replace_window(
-    ctx: context.RequestContext,
-    policy: Policy,
-    document: model.Document,
-    server: names.ServerId,
-    period: str,
-) -> bool:
-    """Return whether a staged release will end a server's wait for a window. The controller activates such a release
-    later, so the team's own transaction does not show that effect.
-    """
-    if not period:
-        return False
-    own = conditions.window_of(ctx, policy, document, ctx.convergence.targets[server].site)
-    return conditions.opens_all_windows(policy) or own not in {"", period}
-
-
-def _starts_earlier(before: _Conditions, after: _Conditions | None, *, is_halted: bool) -> bool:
-    is_held = is_halted and not restarts.overrides_halt(before)
-    if after is None:
-        return is_held or bool(before.period)
-    return before.period not in {"", after.period} or (is_held and restarts.overrides_halt(after))
 
 
 def _foreign_error(team: context.Team, record: Record, effect: str) -> errors.NotAllowedError:

@@ -136,10 +136,10 @@ def check_can_wait(ctx: context.RequestContext, proposal: request.Proposal) -> N
 
 def check_references(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change of an address or a port that another application uses, if the two have different windows."""
-    if not proposal.policy.from_document:
+    if not proposal.policy.from_document or len(proposal.applications) <= 1:
         return
     active, document = ctx.state.document, proposal.document.document
-    for caller, callee in _changed_references(ctx.state.expanded, proposal):
+    for caller, callee in changed_references(ctx.state.expanded, proposal.plan.difference):
         (first, own), (second, other) = (_window_of_role(active, document, one) for one in (caller, callee))
         has_own_window = any(_own_window(active, document, name) for name in (first, second))
         if first != second and has_own_window and own != other:
@@ -150,11 +150,11 @@ def check_references(ctx: context.RequestContext, proposal: request.Proposal) ->
             )
 
 
-def _changed_references(
-    active: expansion.Expanded, proposal: request.Proposal
+def changed_references(
+    active: expansion.Expanded, difference: diff.Difference
 ) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield each running role whose reference gets another value, with the role that the reference names."""
-    for change in proposal.plan.difference.roles if len(proposal.applications) > 1 else ():
+    for change in difference.roles:
         if change.placed is not None and (old := active.roles.get(change.role)) is not None and old.running:
             for reference, value in change.placed.references.items():
                 callee = active.roles.get(references.role_of(reference))

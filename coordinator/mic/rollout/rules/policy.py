@@ -17,6 +17,7 @@ from coordinator.config import maintenance_windows, model, replica_sets, rollout
 from coordinator.host import durations
 from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects, restarts
+from coordinator.support import wording
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
 CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
@@ -83,6 +84,10 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change passes the rollout as an owed release, which can be reverted."""
     replaces_release: bool = False
     """Whether the change replaces the rollout in progress without the option `--replace`."""
+    is_of_team: bool = False
+    """Whether only the scope `deploy:NAME` allows the change."""
+    overruled_teams: tuple[str, ...] = ()
+    """The applications with a grant that alone ask for `auto_revert`, although the change is not only theirs."""
 
 
 AT_REST = Situation()
@@ -187,6 +192,7 @@ def resolve(
         forced=given.ends_all_waits,
         from_document=window.origin is PolicyValueSource.DOCUMENT,
         skip_frozen=options.skip_frozen,
+        is_of_team=situation.is_of_team,
         origins={
             "stages": stages.origin,
             "by": by.origin,
@@ -220,15 +226,20 @@ def unused_setting_warnings(kind: Kind, policy: Policy, situation: Situation) ->
     """Yield a message for each safety setting of the document that this change cannot use, although the user has not
     asked to set it aside.
     """
+    unused: tuple[str, ...] = ("stages", "auto_revert")
     if situation.joins_migration:
         cause = "the change joins the migration in progress"
     elif situation.passes_rollout and situation.affects_service:
         cause = "the change passes the rollout in progress"
     elif situation.is_irreversible:
         cause = "a step of the migration cannot be reverted"
+    elif situation.overruled_teams:
+        unused = ("auto_revert",)
+        teams = wording.listing(situation.overruled_teams)
+        cause = f"only {teams} asks for it, and a team cannot undo more than its own section; pass --auto-revert to use it"
     else:
         return
-    for name in () if kind in UNDOS else ("stages", "auto_revert"):
+    for name in () if kind in UNDOS else unused:
         if policy.origins.get(name) is PolicyValueSource.KIND:
             yield f"the setting `{name}` does not apply, because {cause}"
 
@@ -344,7 +355,12 @@ def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:
         return _Setting(value=True, origin=PolicyValueSource.OPTION)
     situation = given.situation
     has_no_record = situation.passes_rollout and not situation.is_pin_or_rotation
-    cannot_revert = has_no_record or situation.joins_migration or situation.is_irreversible
+    cannot_revert = (
+        has_no_record
+        or situation.joins_migration
+        or situation.is_irreversible
+        or bool(situation.overruled_teams)
+    )
     override = PolicyValueSource.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
 

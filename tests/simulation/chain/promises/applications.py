@@ -58,6 +58,8 @@ def note_result(records, request):
     if request.parts and changes.is_migration(request):
         for team in PROGRAMS:
             _include(request, team)
+    if "a team cannot undo more than its own section" in request.output and teams.SIGNS in request.parts:
+        request.parts[teams.SIGNS][0]["rollout"].pop("auto_revert", None)
     if "are released, paused and undone together" in request.output:
         _share_safeguards(request)
 

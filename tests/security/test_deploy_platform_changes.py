@@ -1,0 +1,236 @@
+"""Neither a team's token nor what the coordinator later does for the team hurries or undoes a change of the platform."""
+
+import pytest
+
+from coordinator.apitypes import base
+from coordinator.mic.rollout.planning import owed_releases
+from tests.security.test_deploy_scope import (
+    ONLY_SIGNS,
+    OTHER_FONT,
+    OTHER_REGION,
+    USES_SHARED_VALUE,
+    apply,
+    steer,
+    teams_with,
+)
+from tests.support.granted_teams import section, source, template
+from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+joint_or_own_track = pytest.mark.parametrize(
+    "waiting", [OTHER_REGION, OTHER_FONT], ids=["joint", "own track"]
+)
+AUTO_REVERT = {"rollout": {"auto_revert": True, "stage_time": "20s"}}
+
+
+def own(version, *changes):
+    return section(version, USES_SHARED_VALUE, *changes)
+
+
+async def with_offline_branch(waiting):
+    """The north has started a change of the platform, and the offline south waits for its window."""
+    teams = await teams_with(*ONLY_SIGNS)
+    teams.servers["south-a"].is_online = False
+    await teams.run(4)
+    await teams.change(source("1", "1", *ONLY_SIGNS, waiting), **NIGHT)
+    await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
+    return teams
+
+
+async def check_south_keeps_its_window(teams, version):
+    assert teams.versions("signs") == f"{version} 1"
+    teams.servers["south-a"].is_online = True
+    await teams.run(20)
+    assert teams.versions("signs") == f"{version} 1"
+    assert teams.ctx.state.content.target.content.earlier_revisions == ()
+    await teams.open_windows("signs", seconds=20)
+    assert teams.versions("signs") == f"{version} {version}"
+
+
+@joint_or_own_track
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"urgent": True}, {"at_once": True}, {"stages": ("site:north", "rest"), "stage_s": 4.0}],
+    ids=str,
+)
+async def test_a_fix_goes_ahead_without_the_branch_that_waits_for_the_platform(waiting, options):
+    teams = await with_offline_branch(waiting)
+    response = await teams.succeed(*apply(own("2"), **options), 40)
+    assert any("south-a must still start" in warning for warning in response["warnings"])
+    await check_south_keeps_its_window(teams, "2")
+
+
+@joint_or_own_track
+async def test_a_rollback_goes_ahead_without_the_branch_that_waits_for_the_platform(waiting):
+    teams = await with_offline_branch(waiting)
+    for version in ("2", "3"):
+        await teams.succeed(*apply(own(version), urgent=True))
+    await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs"))
+    await check_south_keeps_its_window(teams, "2")
+
+
+@joint_or_own_track
+async def test_a_fix_leaves_a_pause_of_the_platform_in_force(waiting):
+    teams = await teams_with(*ONLY_SIGNS)
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("1", "1", *ONLY_SIGNS, waiting), 60, stages=("site:north", "rest"), stage_s=4.0)
+    assert (await teams.steer("pause", revision=teams.ctx.state.version.revision))[0] == ""
+    await teams.succeed(*apply(own("2"), urgent=True))
+    teams.servers["south-a"].is_online = True
+    await teams.run(20)
+    assert teams.versions("signs") == "2 1"
+    assert (await teams.steer("resume"))[0] == ""
+    await teams.run(20)
+    assert teams.versions("signs") == "2 2"
+
+
+async def test_a_change_is_refused_if_the_waiting_branch_would_not_keep_its_window_or_gets_it_alone():
+    teams = await with_offline_branch(OTHER_REGION)
+    await teams.refuse(*apply(own("2"), window="12:00-13:00"))
+    await teams.refuse(*apply(own("1", {"sites": {"south": {"variables": {"signs": "2"}}}}), urgent=True))
+    await teams.refuse(*apply(own("1"), at_once=True))
+
+
+async def test_a_new_port_is_refused_if_its_caller_must_keep_waiting():
+    def listening(port):
+        return template(params={"ready": {"tcp": port}})
+
+    call = {"roles": {"signs": {"params": {"environment": {"PEER": "{port:north-signs}"}}}}}
+    calling = {"sites": {"south": call}}
+    teams = await teams_with(calling, settings(signs=listening(9000)))
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("1", "1", calling, settings(signs=listening(9000)), OTHER_REGION), **NIGHT)
+    await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
+    assert "would hurry" in await teams.refuse(*apply(section("1", listening(9001)), urgent=True))
+    await teams.succeed(*apply(section("2", listening(9000)), urgent=True))
+
+
+async def test_a_fix_goes_ahead_while_an_offline_branch_waits_for_a_port_of_another_application():
+    def shop_on(port):
+        shop = {"templates": {"shop": {"params": {"ready": {"tcp": port}}}}}
+        return settings(shop=shop, signs=calling)
+
+    calling = template(params={"environment": {"SHOP": "{port:shop}"}})
+    teams = await teams_with(shop_on(9000))
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("1", "1", shop_on(9001)), **NIGHT)
+    await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
+    await teams.succeed(*apply(section("2", calling), urgent=True))
+    await check_south_keeps_its_window(teams, "2")
+
+
+async def test_a_waiting_change_stays_protected_after_it_has_lost_its_controls(monkeypatch):
+    monkeypatch.setattr(owed_releases, "KEPT", 1)
+    teams = await with_offline_branch(OTHER_FONT)
+    await teams.succeed(*apply(own("2"), **NIGHT))
+    await teams.open_windows("signs", seconds=60, servers=("north-a",))
+    assert {one.author for one in teams.ctx.state.unfinished_releases} == {"signs-ci"}
+    await teams.refuse(*steer("resume", now=True))
+    await teams.succeed(*apply(own("3"), at_once=True))
+    await check_south_keeps_its_window(teams, "3")
+
+
+async def test_a_team_still_hurries_its_own_waiting_release_at_an_offline_branch():
+    teams = await teams_with(*ONLY_SIGNS)
+    await teams.change(source("1", "1", *ONLY_SIGNS, OTHER_FONT))
+    teams.servers["south-a"].is_online = False
+    await teams.succeed(*apply(own("2"), **NIGHT))
+    await teams.change(source("2", "2", *ONLY_SIGNS, OTHER_FONT), **NIGHT)
+    await teams.succeed(*apply(own("3"), urgent=True))
+    teams.servers["south-a"].is_online = True
+    await teams.run(10)
+    assert (teams.versions("signs"), teams.versions("shop")) == ("3 3", "1 1")
+
+
+async def test_a_pause_of_the_platform_outlasts_a_replacing_release_that_has_already_begun():
+    teams = await teams_with(*ONLY_SIGNS)
+    teams.servers["south-a"].is_online = False
+    await teams.change(
+        source("1", "1", *ONLY_SIGNS, OTHER_FONT), 60, stages=("site:north", "rest"), stage_s=4.0
+    )
+    platform, newest_wins = teams.ctx.state.version.revision, {"rollout": {**CANARY, "replace": True}}
+    for version in ("2", "3"):
+        await teams.succeed(*apply(own(version, newest_wins)))
+    assert (await teams.steer("pause", revision=platform))[0] == ""
+    await teams.run(80)
+    teams.servers["south-a"].is_online = True
+    await teams.run(20)
+    assert teams.versions("signs") == "3 1"
+    assert ("signs", "paused") in await teams.releases()
+
+
+async def test_an_automatic_revert_does_not_start_the_pin_of_the_platform_that_has_passed_the_release():
+    teams = await teams_with(*ONLY_SIGNS, {"rollout": NIGHT})
+    staged = {"rollout": {**CANARY, "stage_time": "600s"}}
+    await teams.succeed(*apply(own("2", staged)))
+    await teams.open_windows("signs", servers=("north-a",))
+    pin = {"sites": {"north": {"variables": {"font": "sans"}}}}
+    await teams.change(source("1", "1", *ONLY_SIGNS, {"rollout": NIGHT}, pin))
+    assert teams.versions("signs") == "2 1"
+    north = teams.servers["north-a"]
+    teams.documents[north.runs["signs"].digest].roles["north-signs"].params["command"].append(BROKEN)
+    await teams.run(60)
+    assert teams.ctx.state.prepared is None
+    assert (
+        teams.documents[north.runs["signs"].digest].roles["north-signs"].params["environment"]["FONT"]
+        == "serif"
+    )
+    await teams.open_windows("signs")
+    assert teams.versions("signs") == "1 1"
+
+
+@joint_or_own_track
+async def test_the_auto_revert_of_a_team_does_not_undo_a_change_of_the_platform(waiting):
+    fragile = settings(
+        signs=AUTO_REVERT | template(params={"command": ["signs", "1", "{var:region}", "{var:font}"]})
+    )
+    teams = await teams_with(*ONLY_SIGNS, fragile)
+    breaking = {"variables": dict.fromkeys(waiting["variables"], BROKEN)}
+    response = await teams.change(source("1", "1", *ONLY_SIGNS, fragile, breaking), 60)
+    assert any("--auto-revert" in warning for warning in response["warnings"])
+    assert BROKEN in await teams.text()
+
+
+async def test_the_auto_revert_of_a_team_still_undoes_its_own_release():
+    teams = await teams_with(settings(signs=AUTO_REVERT))
+    await teams.succeed(*apply(section(BROKEN, AUTO_REVERT)), 60)
+    assert teams.versions("signs") == "1 1"
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+async def test_undoing_a_release_does_not_bring_a_wider_grant_back(is_automatic):
+    wider = {"grants": {"signs": {"users": ["signs", "kiosk"]}}}
+    teams = await teams_with(wider, settings(signs=template(params={"user": "kiosk"})))
+    await teams.succeed(*apply(section(BROKEN), auto_revert=True, **NIGHT))
+    await teams.change(source("1", BROKEN))
+    if is_automatic:
+        await teams.open_windows("signs", seconds=60)
+        assert await teams.releases() == [("signs", "stopped")]
+    else:
+        await teams.refuse(*steer("abort"))
+    assert "kiosk" not in await teams.text()
+    assert (await teams.succeed(Verb.WHOAMI, None))["deploys"] == ["signs"]
+
+
+@pytest.mark.parametrize("options", [{"stages": ("site:north",)}, {"auto_revert": True, **NIGHT}], ids=str)
+@pytest.mark.parametrize("application", ["", "default"])
+async def test_a_grant_is_narrowed_while_the_team_keeps_its_rollout_in_progress(options, application):
+    wider = {"grants": {"signs": {"users": ["signs", "kiosk"]}}}
+    with_secret = template(params={"secrets": {"key": {"from": "signs/key", "generate": True}}})
+    teams = await teams_with(wider, settings(signs=with_secret))
+    await teams.succeed(*apply(section("2", with_secret), **options))
+    await teams.succeed(*steer("pause"))
+    await teams.change(source("1", "2", settings(signs=with_secret)), application=application)
+    assert ("kiosk" in await teams.text(), await teams.releases()) == (False, [("signs", "paused")])
+    for _ in range(2):
+        await teams.send(*steer("resume"))
+        await teams.open_windows("signs", seconds=80)
+    assert ("kiosk" in await teams.text(), teams.versions("signs")) == (False, "2 2")
+
+
+async def test_narrowing_a_grant_is_rejected_if_a_staged_release_would_exceed_it():
+    teams = await teams_with({"grants": {"signs": {"users": ["signs", "kiosk"]}}})
+    await teams.succeed(*apply(section("2", template(params={"user": "kiosk"})), stages=("site:north",)))
+    code, problem = await teams.apply(source("1", "1"), application="default")
+    assert (code, "rollout abort" in problem["hint"]) == ("refused", True)
