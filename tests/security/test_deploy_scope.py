@@ -459,7 +459,7 @@ async def test_a_team_sets_rotates_and_lists_only_its_own_secrets():
     await teams.refuse(Verb.SECRET_REVEAL, secrets.Reveal(name="signs/key"))
 
 
-async def test_a_team_generates_its_secret_beside_that_of_another_and_cannot_pin_it_to_that_value():
+async def test_a_team_generates_its_secret_and_cannot_pin_it_to_the_value_of_another_team():
     def using(name, **entry):
         return {
             "templates": {

@@ -134,9 +134,9 @@ class World:
         allowed to run the command, or could not make it take effect on every server.
         """
         if words[0] in {"apply", "rollback"}:
-            trial = self.tiercast(*words, "--dry-run", given=given, quiet=True, token=self.team_token)
-            self.effects -= trial.status not in REFUSED
-            if "only an administrator can end that wait" in trial.output + trial.errors:
+            dry_run = self.tiercast(*words, "--dry-run", given=given, quiet=True, token=self.team_token)
+            self.effects -= dry_run.status not in REFUSED
+            if "only an administrator can end that wait" in dry_run.output + dry_run.errors:
                 return None
         result = self.tiercast(*words, given=given, quiet=quiet, token=self.team_token)
         return None if result.status == NOT_ALLOWED else result
