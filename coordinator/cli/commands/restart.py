@@ -188,7 +188,6 @@ class RollingRestart:
             )
         if view.state is None and view.reason:
             return False
-        self._console.progress(f"{target.role} on {target.server}: restarting")
         try:
             path = f"{fleet.role_path(target.role)}/restart"
             self._client.call(api_client.post(path, b"", self._console.random.token(16)))
@@ -196,6 +195,7 @@ class RollingRestart:
             if fleet.server_is_unreachable(error):
                 return False
             raise
+        self._console.progress(f"{target.role} on {target.server}: restarting")
         return True
 
     def _wait(self, batch: Sequence[fleet.Target], started: float) -> exits.Exit:

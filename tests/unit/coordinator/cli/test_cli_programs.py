@@ -154,3 +154,11 @@ def test_nothing_is_restarted_where_one_of_them_cannot_be(cli: terminal.Terminal
         "error: web2 is disabled, so it cannot be restarted",
     )
     assert Verb.RESTART not in [verb for verb, _ in cli.system.requests]
+
+
+def test_a_rejected_restart_is_not_announced(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.ROLE] = described("web1", "healthy")
+    assert "web1 on n1: restarting" in cli.run("restart", "web1").stderr
+    cli.system.answers[Verb.RESTART] = errors.RefusedError("the site is frozen")
+    done = cli.run("restart", "web1")
+    assert (done.exit, done.stderr.splitlines()[0]) == (4, "error: web1: the site is frozen")
