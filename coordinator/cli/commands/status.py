@@ -92,7 +92,7 @@ def status(  # noqa: PLR0913 one argument for each option
             return _watch(console, client, query, (form, details))
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
     view = answer.as_(base.StatusView)
-    _print_status(console, answer, view, (form, details))
+    _print_status(console, answer, view, (form, details), application)
     if view.rollout and not answer.as_of:
         print_versions(console, client, application, form, site)
     if exit_code and answer.as_of:
@@ -220,7 +220,7 @@ def _watch(
                 if view.index != index or answer.as_of:
                     if index >= 0 and wanted[0] in {"table", "wide", "tree"}:
                         console.say("")
-                    _print_status(console, answer, view, wanted)
+                    _print_status(console, answer, view, wanted, query.get("application", ""))
                     index = view.index
                     if view.rollout and not answer.as_of:
                         print_versions(
@@ -236,7 +236,11 @@ def _watch(
 
 
 def _print_status(
-    console: session.Session, answer: api_client.Answer, view: base.StatusView, wanted: tuple[str, bool]
+    console: session.Session,
+    answer: api_client.Answer,
+    view: base.StatusView,
+    wanted: tuple[str, bool],
+    application: str,
 ) -> None:
     form, details = wanted
     structured = printing.format_structured(form, answer.body)
@@ -254,7 +258,7 @@ def _print_status(
         console.say_coloured(
             [
                 *problems,
-                _headline(console, view, wide=every),
+                _headline(console, view, wide=every, with_digest=not application),
                 *_sites(console, view, every=every),
                 *server_lines,
                 *notes,
@@ -276,8 +280,12 @@ def _format_active_release(view: base.StatusView, *, wide: bool = False) -> str:
     return rollouts.format_rollout_name(view.rollout.version.revision, view.rollout.first_revision, wide=wide)
 
 
-def _headline(console: session.Session, view: base.StatusView, *, wide: bool = False) -> str:
-    line = f"{_format_active_release(view, wide=wide)}  digest {printing.short_digest(view.digest)}"
+def _headline(
+    console: session.Session, view: base.StatusView, *, wide: bool = False, with_digest: bool = True
+) -> str:
+    line = _format_active_release(view, wide=wide)
+    if with_digest:  # it belongs to the whole document, not to the revision of an application
+        line += f"  digest {printing.short_digest(view.digest)}"
     if view.version.generation > 1:
         line += f"  generation {view.version.generation}"
     state, counts = status_summary.overall_state(view)

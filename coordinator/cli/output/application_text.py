@@ -35,12 +35,11 @@ def table(
     groups: dict[_Row, list[str]] = collections.defaultdict(list)
     for site in application.sites:
         is_installed = site.state != applications.NOT_INSTALLED
-        awaited = (one for one in application.releases if site.site in one.sites.waiting)
         row = _Row(
             bool(site.pins),
             _format_running(application, site, with_values=with_values) if is_installed else "",
             site.state.replace("_", " "),
-            ", ".join(map(releases.format_name, awaited)),
+            _format_next(application, site),
             f"{site.waits_for}, until {printing.format_time(site.until)}" if site.until else site.waits_for,
             ", ".join(str(revision or "older") for revision in site.revisions) if wide else "",
         )
@@ -58,6 +57,19 @@ def table(
     ]
     head = (*HEAD[:2], "REVISION", *HEAD[2:]) if wide else HEAD
     return ["", *printing.colour_column(console, printing.table(head, rows), 1)] if rows else []
+
+
+def _format_next(application: applications.Application, site: applications.Site) -> str:
+    """Name the releases that a site waits for. A change that starts immediately, such as a rollback, has no unfinished
+    release, so a site that has missed such a change waits for the active version.
+    """
+    awaited = [one for one in application.releases if site.site in one.sites.waiting]
+    if awaited or not site.waits_for or min(site.revisions, default=0) >= application.revision:
+        return ", ".join(map(releases.format_name, awaited))
+    active = (one for one in application.versions if one.revision == application.revision)
+    return _format_version(
+        next(active, applications.Version(revision=application.revision)), with_message=True
+    )
 
 
 def _format_running(

@@ -101,8 +101,19 @@ def version_rows(cli, *words):
 def test_the_status_of_an_application_lists_the_sites_by_version(cli, command):
     assert version_rows(cli, *command.split()) == [
         ["revision 42 (new banner)", "current", "central", "-", "-"],
-        ["signs/4 (last reported)", "waiting", "north (offline)", "-", "window, until 2023-11-15 01:13:20Z"],
+        [
+            "signs/4 (last reported)",
+            "waiting",
+            "north (offline)",
+            "revision 42 (new banner)",
+            "window, until 2023-11-15 01:13:20Z",
+        ],
     ]
+
+
+def test_the_status_of_an_application_omits_the_digest_of_the_whole_document(cli):
+    assert "digest" in cli.run("status").out
+    assert "digest" not in cli.run("status", "--app", "signs").out
 
 
 def test_sites_share_a_row_only_if_they_run_the_same(cli):
