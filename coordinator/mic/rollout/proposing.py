@@ -149,6 +149,7 @@ def _resolve_policy(
     policy_inputs.check_contradictions(kind, resolved, contradictions)
     warnings = (
         *change_plan.warnings,
+        *routing.joint_warnings(ctx, change, change_plan, is_staged=bool(resolved.stages)),
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
         *(
@@ -181,7 +182,6 @@ async def _add_context_warnings(
     warnings += (
         *await known_versions.source_warnings(ctx, document.texts),
         *backlogs.removal_warnings(ctx, document.document),
-        *routing.joint_warnings(ctx, change, change_plan),
     )
     return msgspec.structs.replace(change_plan, warnings=warnings)
 

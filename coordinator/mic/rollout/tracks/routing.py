@@ -143,9 +143,11 @@ async def document_with_all_releases(
 
 
 def joint_warnings(
-    ctx: context.RequestContext, change: request.ChangeRequest, planned: transition.Plan
+    ctx: context.RequestContext, change: request.ChangeRequest, planned: transition.Plan, *, is_staged: bool
 ) -> Iterable[transition.RuleWarning]:
-    """Yield a warning if a change alters running roles, and ties several applications together until it has ended."""
+    """Yield a warning if a change ties several applications together until it has ended. A change that only adds roles
+    does so only if it has stages, and if it does not merely open new servers.
+    """
     names = change.applications or tracks.application_names(ctx.root.state)
     if len(names) > 1 and any(one.action is not diff.RoleAction.START for one in planned.difference.roles):
         cause = "they share a value, a port or a placement that changes"
@@ -164,6 +166,19 @@ def joint_warnings(
                 "joint",
                 "each application starts in its own window; if they must switch together, pass --window",
             )
+    elif len(change.applications) > 1 and is_staged and _adds_roles_to_existing_servers(ctx, planned):
+        yield transition.RuleWarning(
+            "joint",
+            f"{wording.listing(names)} are released, paused and undone together, because one change places their "
+            "programs, so a stage waits for the window of each; to release them separately, place one application's "
+            "programs at a time",
+        )
+
+
+def _adds_roles_to_existing_servers(ctx: context.RequestContext, planned: transition.Plan) -> bool:
+    return any(
+        one.placed and one.placed.server in ctx.state.document.servers for one in planned.difference.roles
+    )
 
 
 async def rebase_part(ctx: context.RequestContext, part: ReleasePart, earlier: _Prepared) -> ReleasePart:

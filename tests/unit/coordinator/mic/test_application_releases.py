@@ -336,3 +336,17 @@ async def test_a_rollback_stays_with_its_application_despite_a_revision_that_ser
 async def test_neither_one_application_nor_a_new_branch_causes_the_warning_of_a_joint_release(text):
     response = await (await teams_with()).change(text, 0, dry_run=True)
     assert [warning for warning in response["warnings"] if warning.startswith("joint:")] == []
+
+
+async def test_the_staged_placement_of_two_applications_is_announced_as_a_joint_release():
+    own = settings(shop={**STAGED, **NIGHT})
+    teams = await teams_with(own, {"site_templates": {"branch": {"roles": None, "structure": None}}})
+    response = await teams.change(source("1", "1", own))
+    assert await teams.releases() == [("shop signs", "running")]
+    assert [one for one in response["warnings"] if one.startswith("joint:") and "at a time" in one]
+
+
+async def test_a_new_branch_is_not_announced_as_a_joint_release():
+    teams = await teams_with(STAGED)
+    response = await teams.change(source("1", "1", STAGED, NEW_BRANCH), 0, dry_run=True)
+    assert "joint" not in response["plan_text"]
