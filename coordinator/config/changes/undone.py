@@ -110,21 +110,30 @@ def paths_reset_to_older(
 
 
 def without_side_effects(
-    found: Sequence[Place], bodies: tuple[bytes, bytes, bytes, bytes], renamed_roles: Collection[str]
+    found: Sequence[Place],
+    bodies: tuple[bytes, bytes, bytes, bytes],
+    renamed_roles: Collection[str],
+    omitted_templates: Collection[str] = (),
+    has_new_template: bool = False,
 ) -> tuple[Place, ...]:
     """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
 
     `bodies` holds the same four documents as for `find_undone_paths`, but they must be whole. `renamed_roles` holds the names
-    that roles have in the active document and lose in the new one.
+    that roles have in the active document and lose in the new one. `omitted_templates` are still in the new source, but a
+    `count` of 0 has left them without roles. `has_new_template` means that the earlier change has written one of them.
     """
     before, after, active, target = map(_Values, bodies)
     added = ((name, key) for name in _LARGE for key in after.entries(name) if key not in before.entries(name))
     # An outdated copy has none of the entries that the earlier change has added.
-    knows_change = any(
+    knows_change = has_new_template or any(
         key in target.entries(name) or (name == "roles" and key in renamed_roles) for name, key in added
     )
 
     def is_undone(place: Place) -> bool:
+        if place[0] == "templates" and len(place) > 1 and place[1] in omitted_templates:
+            return False
+        if place[0] == "applications" and place[2:] == ("templates",) and omitted_templates:
+            return False
         if place[0] == "templates" and len(place) > 2:
             return _reaches_a_role(place, active, target)
         if place[0] in _LARGE and len(place) > 1 and place[1] not in target.entries(place[0]):

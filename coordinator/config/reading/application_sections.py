@@ -28,6 +28,15 @@ def declared_applications(files: _Files) -> frozenset[str]:
     return frozenset(section_index.build(tuple(files)).sections)
 
 
+def declared_templates(files: _Files) -> frozenset[str]:
+    """Return the role templates of a valid source, including those that the compiler omits."""
+    contents = [
+        _content(tuple(files), piece) for piece in section_index.build(tuple(files)).pieces if piece.keys
+    ]
+    sections = (section or {} for one in contents for section in (one, *(one.get(KEY) or {}).values()))
+    return frozenset(name for section in sections for name in section.get("templates") or ())
+
+
 def declared_grants(files: _Files) -> grants.Grants:
     """Return the grants of a document, by application."""
     written = {"grants": section_index.build(tuple(files)).grants}

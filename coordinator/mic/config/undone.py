@@ -12,9 +12,12 @@ import functools
 import itertools
 from collections.abc import Iterator, Mapping
 
+import anyio.to_thread
+
 from coordinator import names
 from coordinator.config import applications, release_labels
 from coordinator.config.changes import diff, renames, transition, undone
+from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, section_history
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as request_rollout
@@ -45,7 +48,7 @@ async def warnings(
     """
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
         return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
-    inputs = (ctx.state.version, document.digest)
+    inputs = (ctx.state.version, document.digest, document.texts)
     return await plan.compute_cached(
         ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference)
     )
@@ -60,16 +63,42 @@ async def _warnings(
         found |= {number: one.undone for number, one in searched.items() if one.undone}
     roles = renames.merge_renames(difference).roles if found and difference else ()
     renamed, result = set(map(renames.former_name, roles)), []
+    lost = ctx.state.document.templates.keys() - document.document.templates.keys()
+    omitted = lost & await _declared_templates(document.texts) if found and lost else set()
     for number, places in sorted(found.items(), reverse=True):
-        before, after = await ctx.body(request_rollout.previous_revision(ctx, number)), await ctx.body(number)
+        parent = request_rollout.previous_revision(ctx, number)
+        before, after = await ctx.body(parent), await ctx.body(number)
         if before is None or after is None:
             continue  # pruned during the search
         bodies = (before, after, ctx.state.body, document.body)
+        has_new_template = bool(omitted) and await _adds_template(ctx, parent, number, omitted)
         if confirmed := await plan.run_in_thread_if_large(
-            plan.larger_document(ctx, document), undone.without_side_effects, places, bodies, renamed
+            plan.larger_document(ctx, document),
+            undone.without_side_effects,
+            places,
+            bodies,
+            renamed,
+            omitted,
+            has_new_template,
         ):
             result.append(_build_warning(ctx, number, confirmed))
     return tuple(result)
+
+
+async def _declared_templates(texts: kept_source.Texts) -> frozenset[str]:
+    files = [(file.name, file.text) for file in texts] if kept_source.is_source(texts) else []
+    return (
+        await anyio.to_thread.run_sync(application_sections.declared_templates, files)
+        if files
+        else frozenset()
+    )
+
+
+async def _adds_template(ctx: context.RequestContext, parent: int, number: int, templates: set[str]) -> bool:
+    """Return whether the source of a revision has one of these templates, and the source of its parent does not."""
+    old, new = [await kept_source.files_of_revision(ctx, one) for one in (parent, number)]
+    added = await _declared_templates(new) - await _declared_templates(old)
+    return kept_source.is_source(old) and not added.isdisjoint(templates)
 
 
 async def _edited_applications(ctx: context.RequestContext, document: document_source.Prepared) -> list[str]:
