@@ -39,6 +39,8 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
     """
     own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
+    if tracks.context_for_track(ctx, application).state.latest_rollout.staged is not None:
+        return await _revision_of_active_section(ctx, application)  # the last release is not active yet
     await _check_last_release(ctx, application)
     for revision in history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):
@@ -49,6 +51,21 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
         f"no stored revision has another section for the application {application}",
         hint="choose the revision to restore with `--to N`",
     )
+
+
+async def _revision_of_active_section(ctx: context.RequestContext, application: str) -> int:
+    """Return the application's newest revision that has the section of the active revision."""
+    active = ctx.state.version.revision
+    for entry in tracks.history_of_applications(ctx.state, (application,)):
+        revision = entry.version.revision
+        if (
+            revision <= active
+            and revision in ctx.state.records
+            and not history.was_never_active(ctx, revision)
+            and application not in await edited_sections(ctx, revision, active)
+        ):
+            return revision
+    return active
 
 
 async def _check_last_release(ctx: context.RequestContext, application: str) -> None:

@@ -439,6 +439,7 @@ async def _document_from_history(
             revision = change.source.revision or await section_history.revision_to_restore(
                 ctx, change.application
             )
+            await guards.check_staged_release_is_replaced(ctx, change, revision)
             message = change.message or f"rollback of {change.application} to revision {revision}"
             change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
         return change, await routing.with_section(ctx, change.application, change.source)

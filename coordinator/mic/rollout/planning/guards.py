@@ -16,7 +16,7 @@ from coordinator.config.changes import application_changes, diff, removal_guard,
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import known_versions, renames
+from coordinator.mic.config import known_versions, renames, section_history
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
@@ -154,6 +154,22 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
             )
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
         raise _with_overtake_hint(rollout_conflict_error(record), record, proposal.request)
+
+
+async def check_staged_release_is_replaced(
+    ctx: context.RequestContext, change: request.ChangeRequest, restored: int
+) -> None:
+    """Reject the rollback of an application to its active section if a staged release would continue regardless."""
+    name = change.application
+    record = tracks.context_for_track(ctx, name).state.latest_rollout.staged
+    if record is None or change.options.replace or restored not in ctx.state.records:
+        return
+    if name not in await section_history.edited_sections(ctx, restored, ctx.state.version.revision):
+        raise request.InProgressError(
+            f"{describe(record)} has not ended, so it is the release to undo",
+            hint=f"undo it with `tiercast rollout abort --app {name}`, or add `--replace`; "
+            "to undo an earlier release, name the revision to restore with `--to N`",
+        )
 
 
 def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request.Proposal) -> None:
