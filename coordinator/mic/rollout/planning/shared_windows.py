@@ -13,6 +13,7 @@ from coordinator import names
 from coordinator.config import applications, expansion, maintenance_windows, model, references
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
+from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, windows
 from coordinator.mic.rollout.tracks import request, write_back
@@ -29,6 +30,8 @@ class WaitingRole(msgspec.Struct, frozen=True):
     running: int
     """The revision that the application runs there."""
     restart: pending.Restart
+    baseline: int
+    """The stored revision that stands for what the application runs there; see `_baseline_revision`."""
 
 
 class Call(msgspec.Struct, frozen=True):
@@ -104,17 +107,33 @@ async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
             or not restart.conditions.period
         ):
             return None
-        return WaitingRole(placed, application, pending.running_revision(own, server), restart)
+        running = pending.running_revision(own, server)
+        return WaitingRole(placed, application, running, restart, _baseline_revision(own, server))
 
     calls = []
     for role, reference, called in _references_between_applications(ctx.state.expanded):
         caller, callee = waiting(role), waiting(called)
         if caller and callee and caller.restart.conditions.period == callee.restart.conditions.period:
             value = await value_in(caller.restart.revision, role.name, reference)
-            running = {await value_in(one.running, role.name, reference) for one in (caller, callee)}
+            running = {await value_in(one.baseline, role.name, reference) for one in (caller, callee)}
             if value is not None and running.isdisjoint({None, value}):
                 calls.append(Call(caller, callee, reference, value))
     return calls
+
+
+def _baseline_revision(ctx: context.RequestContext, server: names.ServerId) -> int:
+    """Return the revision that a server last reported, even before a restore. If that revision is lost or pruned, return
+    the oldest stored one that became active after it, because the server has started none of the later changes.
+    """
+    version = pending.last_version(ctx, server)
+    if version is None:
+        return 0
+    if version.revision in ctx.state.records:
+        return version.revision
+    revision = ctx.state.version.revision
+    while (parent := history.previous_revision(ctx, revision)) > version.revision:
+        revision = parent
+    return revision
 
 
 def _references_between_applications(
