@@ -51,7 +51,7 @@ def finish(world):
     for name in world.secrets:  # an abort may have brought an earlier value back
         if (shown := world.tiercast("secret", "get", name)).status == 0:
             world.secrets[name] = int(shown.output.split()[-1])
-    _apply_for_the_last_time(world)
+    applied = _apply_for_the_last_time(world)
     last = world.records.requests[-1]
     if is_migration(last):  # its first step has not begun yet
         world.wait_for(SETTLE_S, lambda: not _is_rolling_out(world), pause_s=PAUSE_S)
@@ -60,6 +60,7 @@ def finish(world):
         world.wait(PAUSE_S)
         _await_active_instances(world)
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
+    _hurry_other_application(world, last, applied)
     if missing := service.missing(world.records, last, KERNEL.now):
         raise BrokenPromiseError(
             "P7", f"{', '.join(missing)} did not converge:\n{world.tiercast('status').output}"
@@ -155,6 +156,27 @@ def _apply_for_the_last_time(world):
         changes.hurry(
             world, "resume --now"
         )  # P14: a change does not hurry the release of another application
+    return result
+
+
+def _released_teams(applied):
+    """Return the teams whose applications a change has released, which are none if it concerns the whole system."""
+    response = applied.json() if applied.output.startswith("{") else {}
+    while response.get("applied"):
+        response = response["applied"]
+    names = {name for one in (response, *response.get("parts", ())) for name in one.get("applications", ())}
+    return {teams.SIGNS if name == teams.SIGNS else teams.SHOP for name in names}
+
+
+def _hurry_other_application(world, last, applied):
+    """P14: a change of one application, even with `--now`, leaves the other one waiting for its window."""
+    missing = service.missing(world.records, last, KERNEL.now)
+    behind = {teams.of_program(role.partition("-")[0]) for role in missing}
+    if not behind or not (released := _released_teams(applied)) or behind & released:
+        return
+    if any(row["sync"] == "held" and "window" in row["reason"] for row in observing.servers(world) or ()):
+        changes.hurry(world, "resume --now")
+        world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
 
 
 def _waiting_without_reason(world):
