@@ -397,6 +397,8 @@ class ServerView(msgspec.Struct, frozen=True):
     """`current`, `scheduled` or `changing`. Empty if the server has never reported."""
     presence: str = ""
     """`online`, `offline` or `not_installed`."""
+    application_revisions: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
+    """The revision of each application that runs a later one than `revision`. The field is absent if there is none."""
 
 
 class LowDisk(msgspec.Struct, frozen=True):

@@ -42,7 +42,8 @@ function description(described, past, who) {
   return [
     heading(server.server, { trail, state: badge(stateOf(server)) }), situation(described, roles),
     card("", facts([
-      ["Running revision", server.revision], ["Accepted revision", described.accepted], ["Active revision", live.state && `r${live.state.version[1]}`],
+      ["Running revision", [server.revision, ...Object.entries(server.application_revisions ?? {}).map((pair) => pair.join(" "))].join(", ")],
+      ["Accepted revision", described.accepted], ["Active revision", live.state && `r${live.state.version[1]}`],
       ["Address", described.address], ["Connected to", described.parent], ["Agent version", server.program],
     ])),
     card(nodes.length || !roles.length ? "Roles" : "Roles, as last reported", table("Roles", ["Role", "Health", "Type", "Revision", "Reason"],

@@ -322,6 +322,12 @@ def versions(server: base.ServerView) -> str:
     return f"{server.program} (workers {older})" if older else server.program
 
 
+def format_revisions(server: base.ServerView) -> str:
+    """Format the revision of a server, and those of its applications that run a later one."""
+    later = server.application_revisions or {}
+    return ", ".join((server.revision, *(f"{name} {revision}" for name, revision in later.items())))
+
+
 def reason_of(server: base.ServerView) -> str:
     """Return the reason for a server's state. The reason begins with the state if the three facts do not imply it."""
     state = server.sync if server.sync in _NAMED_STATES else ""
@@ -331,7 +337,7 @@ def reason_of(server: base.ServerView) -> str:
 def server_row(server: base.ServerView) -> tuple[str, ...]:
     reason = f"{reason_of(server)} (id {server.id})" if server.id else reason_of(server)
     span = "" if server.since_s is None else durations.format_duration(server.since_s)
-    return (server.server, *condition_text.cells(server), server.site, span, server.revision, reason)
+    return (server.server, *condition_text.cells(server), server.site, span, format_revisions(server), reason)
 
 
 def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
@@ -349,7 +355,8 @@ def _server_tree_lines(
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         details = map(
-            session.clean, (server.revision, reason_of(server), printing.format_since(server.since_s))
+            session.clean,
+            (format_revisions(server), reason_of(server), printing.format_since(server.since_s)),
         )
         parts = (session.clean(server.server), condition_text.format_line(console, server), *details)
         line = "  ".join(filter(None, parts))

@@ -26,7 +26,7 @@ from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
 from coordinator.mic.views import histories, machines
 from coordinator.propagation import convergence, operations
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import by_application, messages, objects
 from coordinator.support import conditions, name_lists, states, wording
 
 NAMED = 50  # blocking and absent servers listed in one answer
@@ -546,7 +546,18 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         },
         parent=_last_relay_name(ctx, facts.links),
         **health.server_condition(ctx, server)._asdict(),
+        application_revisions=_later_revisions(ctx, ack) or msgspec.UNSET,
     )
+
+
+def _later_revisions(ctx: context.RequestContext, ack: messages.AckState | None) -> dict[str, str]:
+    """Return the revision of each application that is ahead of the oldest one on its server."""
+    if ack is None or not ack.applications:
+        return {}
+    known = {name for part in ack.applications for name in part.applications}
+    known.update(tracks.application_names(ctx.root.state))
+    versions = {name: by_application.ack_for_applications(ack, (name,)).version for name in sorted(known)}
+    return {name: str(version) for name, version in versions.items() if version != ack.version}
 
 
 def _last_relay_name(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:

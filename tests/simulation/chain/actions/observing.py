@@ -127,7 +127,7 @@ def servers(world):
     rows = result.json()
     for row in rows:
         if row["sync"] == "converged":
-            status.check_server(world.records, row, _programs(world, row["revision"], row["server"]), now)
+            status.check_server(world.records, row, _shown_programs(world, row), now)
     result = world.tiercast("status", "-o", "json")
     if not (result.status or result.errors):
         world.sight.problems = result.json()["problems"]
@@ -147,6 +147,18 @@ def _check_versions(world):
         rows = [re.split(" {2,}", line) for line in result.output.partition("\nRUNS")[2].splitlines()[1:]]
         sites = {site.split()[0]: row[0] for row in rows for site in row[2].split(", ")}
         status.check_versions(world.records, sites, KERNEL.now)
+
+
+def _shown_programs(world, row):
+    """Return the programs of a server, each in the revision that the server's row shows for its application."""
+    later, programs = row.get("application_revisions", {}), {}
+    for revision in sorted({row["revision"], *later.values()}):
+        for role, program in _programs(world, revision, row["server"]).items():
+            shown = world.notes["revisions"][revision]
+            application = teams.application_of(shown, shown["roles"][role]["like"])
+            if later.get(application, row["revision"]) == revision:
+                programs[role] = program
+    return programs
 
 
 def _programs(world, revision, server):
