@@ -132,6 +132,8 @@ class Forecast(msgspec.Struct, frozen=True, kw_only=True):
     postponed_fixes: tuple[str, ...] = ()
     """The sites that still owe an urgent change, and that cannot get it without a later release."""
     applications: tuple[str, ...] = ()
-    """The applications whose restarts the forecast lists. It is empty if the document declares none."""
+    """The applications whose restarts the forecast lists. It is empty if the document declares none. The restarts of
+    another application are listed too if the change moves any of them to another time.
+    """
     first_revisions: dict[int, int] = {}
     """For `revision` and the waiting revisions, the revision with which the release began, if that is another one."""

@@ -449,6 +449,24 @@ class RestartPredictor:
         return msgspec.structs.replace(restart, timing=timing)
 
 
+def reschedule(
+    found: Sequence[Restart], target: TargetInterpreter, document: model.Document, *, is_prompt: bool
+) -> Iterator[Restart]:
+    """Yield an application's waiting restarts, given that another application's staged `document` brings new windows.
+    Unless that document becomes active promptly, a restart may still happen at its former time.
+    """
+    for restart in found:
+        timing = restart.timing
+        if restart.owed is not None and timing.window:
+            timing = target.simulate_timing(restart.server, restart.owed, document)
+        if timing == restart.timing:
+            yield restart
+            continue
+        if not is_prompt:
+            yield msgspec.structs.replace(restart, programs=_mark_uncertain(restart.programs))
+        yield msgspec.structs.replace(restart, timing=timing, cause=forecast.RESCHEDULED)
+
+
 def mark_as_first_step(restart: Restart) -> Restart:
     """Mark a restart as part of the first step of a new migration, unless the server owed it anyway."""
     timing = (

@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import forecast
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, maintenance_windows, model, rollout_settings, topology
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, health, release_names, tracks
@@ -49,20 +49,34 @@ async def predict_restarts(
 async def predict_for_transaction(
     txn: transaction.Transaction, proposal: request.Proposal | None = None
 ) -> forecast.Forecast:
-    """Return the restarts of a transaction's applications that follow if it is committed. Raises the errors of
-    `Transaction.for_whole_system`.
+    """Return the restarts of a transaction's applications that follow if it is committed, and those of the other
+    applications whose waiting restarts it moves. Raises the errors of `Transaction.for_whole_system`.
     """
     if not txn.ctx.applications:
         return await predict_restarts(txn.ctx, txn.state, proposal)
     whole, views = (await txn.for_whole_system()).state, []
-    for name in sorted(txn.ctx.applications):
+    track_by_application = dict.fromkeys(sorted(txn.ctx.applications), txn.ctx.track)
+    documents = (whole.document,) if proposal is None else (whole.document, proposal.document.document)
+    if any(_changes_windows(txn.ctx.state.document, one) for one in documents):
+        joint = whole.latest_rollout.staged
+        for name in sorted({*tracks.application_names(txn.ctx.state)} & {*tracks.application_names(whole)}):
+            is_joint = joint is not None and name in (joint.applications or (name,))
+            track_by_application.setdefault(name, tracks.JOINT if is_joint else name)
+    for name, track in track_by_application.items():
         own = whole.application_rollouts.get(name)
-        ctx = tracks.context_for_track(
-            txn.ctx, name if own is not None and own.staged else txn.ctx.track, (name,)
-        )
+        ctx = tracks.context_for_track(txn.ctx, name if own is not None and own.staged else track, (name,))
         after = tracks.project_state(whole, ctx.track, frozenset((name,)))
         views.append((ctx, msgspec.structs.replace(after, prepared=whole.prepared)))
     return await _forecast(txn.ctx, txn.state, views, proposal)
+
+
+def _changes_windows(old: model.Document, new: model.Document) -> bool:
+    """Return whether a site's window, which all applications share, may open at another time in the document `new`."""
+    return old is not new and any(
+        setting(old, site) != setting(new, site)
+        for site in old.sites.keys() & new.sites.keys()
+        for setting in (maintenance_windows.of_site, rollout_settings.zone_name)
+    )
 
 
 async def _forecast(
@@ -85,6 +99,15 @@ async def _forecast(
     )
     for own, state in () if ctx.state.content.target is None else views:
         restarts = await _restarts(own, state, proposal, revisions)
+        if ctx.applications.isdisjoint(own.applications) and own.applications:
+            if record is not None and proposal is not None and state.latest_rollout.staged is None:
+                document, target = proposal.document.document, _target(state)
+                activation = _target_with_freezes(own, target, state.document)
+                restarts = list(
+                    projection.reschedule(restarts, activation, document, is_prompt=len(record.steps) == 1)
+                )
+            if all(one.cause != forecast.RESCHEDULED for one in restarts):
+                continue
         grouped, more = await plan.run_in_thread_if_large(after, _group_restarts, restarts, turns)
         groups += (msgspec.structs.replace(one, application="".join(own.applications)) for one in grouped)
         found, left_out = found + restarts, left_out + more

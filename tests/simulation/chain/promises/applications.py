@@ -166,7 +166,7 @@ def by_forecasts(records):
         result.requests = [
             msgspec.structs.replace(one, forecast=_forecast(one, programs[0]))
             for one in records.requests
-            if _may_cover(one, one.forecast, programs[0])
+            if _may_cover(one, one.forecast, programs[0]) or _is_listed(one, programs[0])
         ]
         result.runs = [run for run in records.runs if run.program in programs]
         yield result
@@ -179,6 +179,12 @@ def _forecast(request, program):
     return (
         request.forecast | {"revision": own["revision"], "policy": own["policy"]} if own else request.forecast
     )
+
+
+def _is_listed(request, program):
+    """Return whether a forecast has restarts of a program's application, as it must if the change moves its window."""
+    application = teams.application_of(request.document, program)
+    return any(group["application"] == application for group in request.forecast["restarts"])
 
 
 def _may_cover(request, forecast, program):
