@@ -57,6 +57,10 @@ def check_versions(records, sites, now):
         is_settled = changed_at < now - STALE_S and not records.disturbed(now - STALE_S, site=site)
         if not is_settled or records.disturbed(now - STALE_S, site="hq") or "last reported" in text:
             continue
+        if not text and all(
+            records.disturbed(0.0, server=run.server, only={"expel"}) for run in own if run.serves(now)
+        ):
+            continue  # a revoked server is not reachable, and `server expel` has said that its programs still run
         is_restored = any(one.kind == "restore" for one in records.requests)
         if "unknown" in text and is_restored and records.excuse("P4: a revision that a restore has lost"):
             continue
