@@ -51,16 +51,12 @@ class StateMachine:
         self._leases: leases.LeaseClock | None = None
         self._moved: asyncio.Event | None = None
 
-    def prepare(self, *entries: log.Entry) -> None:
-        """Compute the effect of the next entry, if it is one of these, while the disk is busy. Nothing becomes visible
-        before `commit`.
-        """
-        for entry in entries:
-            is_known = self._prepared is not None and self._prepared.entry is entry
-            if entry.index == self.applied + 1 and entry.kind == log.COMMAND and not is_known:
-                with contextlib.suppress(commands.AboveLevelError):  # `commit` reports it
-                    command, state = commands.decode_committed(entry.index, entry.data), self.replica.state
-                    self._prepared = _Prepared(entry, state, command, *mvcc.apply(state, command))
+    def prepare(self, entry: log.Entry) -> None:
+        """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before `commit`."""
+        if entry.index == self.applied + 1 and entry.kind == log.COMMAND:
+            with contextlib.suppress(commands.AboveLevelError):  # `commit` reports it
+                command, state = commands.decode_committed(entry.index, entry.data), self.replica.state
+                self._prepared = _Prepared(entry, state, command, *mvcc.apply(state, command))
 
     def commit(self, entries: Iterable[log.Entry]) -> None:
         """Apply committed entries. Raises `AboveLevelError` if an entry needs a newer version of Tiercast."""

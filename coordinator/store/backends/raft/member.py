@@ -423,9 +423,7 @@ class Member:
         when the data is durable.
         """
         committed = self._notes.take_index(self.core.commit, self.state.revision)
-        # Under a heavier load, the event loop has enough to do during the sync.
-        held, index = self.core.log, self.machine.applied + 1
-        upcoming = held.between(index, index + 1) if index <= held.last_index <= index + 1 else ()
+        entries = persists[0].entries if persists and self.core.lead is not None else ()
 
         def act() -> None:
             writer = self.opened.writer
@@ -433,8 +431,8 @@ class Member:
                 writer.append(persist.term, persist.vote, persist.cut, persist.entries)
             if committed:
                 writer.write_commit_index(committed)
-            if upcoming:
-                self._loop.call_soon_threadsafe(self.machine.prepare, *upcoming)
+            if len(entries) == 1:  # the event loop has nothing else to do during the sync
+                self._loop.call_soon_threadsafe(self.machine.prepare, entries[0])
             writer.sync()
 
         return self._disk.submit(act)
