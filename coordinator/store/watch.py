@@ -28,6 +28,9 @@ from coordinator import limits
 from coordinator.store import commands, deletions, history, mvcc, port, tree
 
 FEW_EVENTS: Final = 256  # for a larger change, it is faster to search its keys for each watched prefix
+FEW_PREFIXES: Final = (
+    16  # up to this many, comparing a key with each is faster than looking up its beginnings
+)
 
 
 class Watcher:
@@ -131,6 +134,8 @@ class WatchHub:
         self._by_key: _Watchers = {}
         self._lengths: Counter[int] = Counter()
         """The number of watched prefixes of each length."""
+        self._filter: tuple[bytes, ...] = ()
+        """Every key that has a watched prefix starts with one of these."""
 
     def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> Watcher:
         """Open a watcher for the changes from `from_revision` on. If that revision is 0 or is older than the change
@@ -144,6 +149,7 @@ class WatchHub:
         if not exact and prefix not in self._by_prefix:
             self._lengths[len(prefix)] += 1
         (self._by_key if exact else self._by_prefix).setdefault(prefix, {})[watcher] = None
+        self._update_filter()
         return watcher
 
     def close(self, watcher: Watcher) -> None:
@@ -158,6 +164,10 @@ class WatchHub:
                 self._lengths[length] -= 1
                 if not self._lengths[length]:
                     del self._lengths[length]
+                self._update_filter()
+
+    def _update_filter(self) -> None:
+        self._filter = tuple(self._by_prefix) if len(self._by_prefix) <= FEW_PREFIXES else (b"",)
 
     def publish(self, state: mvcc.State, events: history.Events, now: float = 0.0) -> list[Watcher]:
         """Deliver one command's changes, and return the watchers to wake. `now` is the monotonic time in seconds."""
@@ -190,10 +200,10 @@ class WatchHub:
             key = event.item.key
             if key in by_key:
                 matches.setdefault(id(by_key[key]), (by_key[key], []))[1].append(event)
-            for length in self._lengths:
-                if key[:length] in by_prefix and length <= len(key):
-                    watchers = by_prefix[key[:length]]
-                    matches.setdefault(id(watchers), (watchers, []))[1].append(event)
+            if key.startswith(self._filter):
+                for length in self._lengths:
+                    if (watchers := by_prefix.get(key[:length])) and length <= len(key):
+                        matches.setdefault(id(watchers), (watchers, []))[1].append(event)
         return matches.values()
 
     def _match_sorted(self, events: history.Events, keys: Sequence[bytes]) -> Iterator[_Match]:
