@@ -61,7 +61,7 @@ def check_writes_proceed(system):
 
     assert system.portal.call(write_exclusively).succeeded
     space = system.mic.ctx.kv
-    assert (space._started_puts, sum(one.running for one in space.records._sessions.values())) == (0, 0)
+    assert (space.started_puts, sum(one.running for one in space.records._sessions.values())) == (0, 0)
     move_leader(system, system.world.store.member)
     client = system.client()
     system.outcomes.clear()

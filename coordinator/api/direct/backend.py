@@ -1,7 +1,7 @@
 """Defines what a direct connection needs from the coordinator behind it, and shares the checks of one token."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sized
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import msgspec
@@ -28,8 +28,9 @@ class Feed(Protocol):
 class Shortcut(Protocol):
     """Executes simple requests of one token without a task. The ordinary handler gets every request that it declines."""
 
-    watches: Sized
-    """Is not empty while any client has a watch, or waits for a lock."""
+    @property
+    def favours_watchers(self) -> bool:
+        """Whether a change should reach watchers before its writer gets the response."""
 
     def identify(self) -> object:
         """Return what `Backend.identify` would return, or None to decline."""

@@ -248,7 +248,7 @@ class Session(asyncio.Protocol):
 
     def _let_watchers_go_first(self) -> None:
         """Hold the next response until the end of this iteration, in which its change reaches the watchers."""
-        if self._shortcut is not None and self._shortcut.watches:
+        if self._shortcut is not None and self._shortcut.favours_watchers:
             self._outgoing.schedule()
 
     def _send_result(self, request: frames.Request, body: bytes) -> None:

@@ -102,7 +102,7 @@ class Keyspace:
         """Whether the store's response can be lost on the network. If so, transactions need request ids for retries."""
         slots = limits.KV_WRITES_IN_FLIGHT if self._can_lose_results else LOCAL_WRITES
         self._slots = anyio.Semaphore(slots, fast_acquire=True)
-        self._started_puts = 0
+        self.started_puts = 0
         self._committed_at = -math.inf
         self._session = 0
         self._number = 0
@@ -172,7 +172,7 @@ class Keyspace:
         Unless the put has succeeded, the caller must pass the same put and request to `commit`.
         """
         replica, now = self.replica, self._clock.monotonic()
-        if replica is None or self._started_puts >= LOCAL_WRITES or self._turn.locked():
+        if replica is None or self.started_puts >= LOCAL_WRITES or self._turn.locked():
             return False
         if self._lock.is_exclusive or (self._can_lose_results and self.confirmed_replica is None):
             return False
@@ -188,7 +188,7 @@ class Keyspace:
         def finish(result: port.TxnResult | None) -> None:
             revision = result.revision if result is not None and result.succeeded else 0
             session.running -= 1
-            self._started_puts -= 1
+            self.started_puts -= 1
             if revision:
                 session.key, self._committed_at = key, now
             if reservation is not None:
@@ -200,7 +200,7 @@ class Keyspace:
         digest = hashlib.sha256(digests.transaction(commands.Txn((), (put,)))).digest()
         conditions = self._leadership.guard, commands.Compare(key, _CREATE, _EQUAL, 0)
         operations = put, commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
-        self._started_puts += 1
+        self.started_puts += 1
         self._lock.enter()
         replica.submit(commands.Txn(conditions, operations), finish)
         return True

@@ -7,7 +7,7 @@ after it has been submitted to the store, because its idempotency record keeps t
 Invariant: every request is checked against the token's current record, the active document and the token's rate limit.
 """
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -48,10 +48,14 @@ class Shortcut:
         self._token, self._token_id = token, tokens.public_id(token) or ""
         self._token_key = accounts.token_key(self._token_id)
         self._clock = ctx.clock
-        self.watches: Sized = ctx.kv.ceilings.watches.by_account
         self._record: port.KeyValue | None = None
         self._master = ""
         self._account: _Account | None = None
+
+    @property
+    def favours_watchers(self) -> bool:
+        """While further puts are in progress, a prompt response keeps the writers busy, which matters more."""
+        return not self._space.started_puts and bool(self._space.ceilings.watches.by_account)
 
     def get(self, body: bytes) -> bytes | None:
         """Return the response to a get, or None to decline."""
