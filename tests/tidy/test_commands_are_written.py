@@ -27,6 +27,53 @@ SHARED = {"--server", "--context", "--output", "--help"}
 COMMON_USES = 4
 """An option that this many commands define identically is described at the end of the page, and any other
 option where it first occurs."""
+GROUP_OPTIONS = {"server": "--dir", "store": "--dir"}
+"""The common option that nearly every command of a group accepts. Only the group's entry lists it."""
+RULES = {
+    "compat": "../compatibility.md#compatibility-mode",
+    "exec": "fleet.md#commands-copies-and-forwarded-ports",
+    "kv lock": "kv.md#locks",
+    "kv render": "render.md",
+    "run": "jobs.md#requested-runs",
+    "server init": "servers.md#what-server-init-creates",
+    "store upgrade": "../compatibility.md#store-levels",
+}
+"""The page that states everything in a command's help. The entry has only the summary and a link to that page."""
+GUIDES = {
+    "artifact": "artifacts.md",
+    "backup": "recovery.md#create-a-backup",
+    "bundle": "fleet.md#update-an-offline-site",
+    "compile": "branches.md#describe-the-chain",
+    "cp": "fleet.md#copy-a-file",
+    "describe": "troubleshooting.md",
+    "domains": "users.md#domains",
+    "exec": "fleet.md#run-a-command",
+    "explain": "branches.md#describe-the-chain",
+    "fmt": "branches.md#convert-an-existing-system",
+    "freeze": "changes.md#freeze-changes",
+    "jobs": "jobs.md#see-the-results",
+    "kv send": "outbox.md#write-on-a-server",
+    "kv take": "outbox.md#read-and-take-at-the-head-office",
+    "login": "users.md#log-in-and-out",
+    "logs": "fleet.md#read-logs",
+    "maintenance": "changes.md#put-a-server-into-maintenance",
+    "migration": "migrations.md#control-a-migration",
+    "notify": "monitoring.md#notifications",
+    "restart": "fleet.md#restart-programs",
+    "rollout": "rollouts.md#control-a-rollout",
+    "run": "jobs.md#run-a-job-now",
+    "secret": "secrets.md",
+    "services": "service-discovery.md",
+    "show": "changes.md",
+    "sso": "users.md#single-sign-on",
+    "switchover": "standbys.md#switch-over-for-maintenance",
+    "thaw": "changes.md#freeze-changes",
+    "token": "install.md#add-a-server",
+    "upgrade": "upgrade.md",
+    "validate": "changes.md",
+    "web": "web-ui.md",
+}
+"""The guide that shows a command, or all commands of a group, in use. The entry links to it instead of giving examples."""
 FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 INLINE = re.compile(r"`([^`\n]+)`")
 CALL = re.compile(r"(?:^\s*|\$ |\$\(|; ?|\.venv/bin/)tiercast ([a-z][^#|;&)`]*)")
@@ -79,6 +126,7 @@ def described_options(command: click.Command) -> Iterator[tuple[str, str]]:
             )
 
 
+@functools.cache
 def common_options() -> dict[str, str]:
     """Return the line of each common option by its flag. If a flag has several meanings, only the most frequent one
     is common, so that the flag identifies one line.
@@ -93,6 +141,39 @@ def link_to(words: tuple[str, ...]) -> str:
     return f"[`{' '.join(words)}`](#tiercast-{'-'.join(words)})"
 
 
+def is_group_option(words: tuple[str, ...], flag: str, line: str) -> bool:
+    return GROUP_OPTIONS.get(words[0]) == flag and common_options()[flag] == line
+
+
+def group_option_note(group: str) -> str:
+    """Return the sentence that says which commands of a group accept the group's option."""
+    flag = GROUP_OPTIONS[group]
+    exceptions = [
+        f"`{words[1]}`"
+        for words, command in commands()
+        if words[0] == group and words[1:] and flag not in flags(command)
+    ]
+    listed = f" except {', '.join(exceptions[:-1])} and {exceptions[-1]}" if exceptions else ""
+    return f"The option [`{flag}`](#common-options) is available in all `{group}` commands{listed}."
+
+
+def description(words: tuple[str, ...], command: click.Command) -> str:
+    """Return the command's help, with links in place of what other pages say."""
+    name, text, links = " ".join(words), _text(command), []
+    if name in RULES:
+        text = text.partition("\n\n")[0]
+        links.append(f"the [details]({RULES[name]})")
+    if name in GUIDES:
+        links.append(f"the [examples](../how-to/{GUIDES[name]})")
+    if name in GROUP_OPTIONS:
+        text += f" {group_option_note(name)}"
+    return f"{text} See {' and '.join(links)}." if links else text
+
+
+def help_examples(command: click.Command) -> list[str]:
+    return [line.strip() for line in (command.epilog or "").splitlines()[2:]]
+
+
 def option_lines(words: tuple[str, ...], command: click.Command, links: dict[str, str]) -> list[str]:
     """Describe the options that the page has not described yet, and link to the others.
 
@@ -100,6 +181,8 @@ def option_lines(words: tuple[str, ...], command: click.Command, links: dict[str
     """
     lines, linked = [], collections.defaultdict(list)
     for flag, line in described_options(command):
+        if is_group_option(words, flag, line):
+            continue
         if line in links:
             linked[links[line]].append(f"`{flag}`")
         else:
@@ -112,18 +195,19 @@ def entry(words: tuple[str, ...], command: click.Command, links: dict[str, str])
     """Return the section of one command. A usage line or an example that only repeats the heading is omitted."""
     path = " ".join(("tiercast", *words))
     if isinstance(command, click.Group):
-        return f"### {path}\n\n{_text(command)}\n"
+        return f"### {path}\n\n{description(words, command)}\n"
     original = next(other for other, one in commands() if one is command)
     if original != words:
         return f"### {path}\n\nThis command is an alias of {link_to(original)}.\n"
     taken = " ".join(
         piece for piece in command.collect_usage_pieces(_context(command)) if piece != "[OPTIONS]"
     )
-    examples = [line.strip() for line in (command.epilog or "").splitlines()[2:] if line.strip() != path]
+    has_guide = words[0] in GUIDES or " ".join(words) in GUIDES
+    examples = [] if has_guide else [line for line in help_examples(command) if line != path]
     parts = (
         f"### {path}",
         taken and f"`{path} {taken}`",
-        _text(command),
+        description(words, command),
         "\n".join(option_lines(words, command, links)),
         "\n".join(("```", *examples, "```")) if examples else "",
     )
@@ -151,7 +235,9 @@ def render_commands() -> str:
         ]
         own = [entry(words, command, links) for words, command in commands() if words[0] in names]
         reported += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
-    heading = "\n## Common options\n\nA command accepts these options if its entry lists them.\n\n"
+    heading = (
+        "\n## Common options\n\nA command accepts these options if its entry or its group lists them.\n\n"
+    )
     return reported + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
 
 
@@ -196,9 +282,13 @@ def typed_lines(page: pathlib.Path) -> Iterator[list[str]]:
         if "──►" in block:  # a diagram
             continue
         for line in block.splitlines():
-            for call in WHOLE_CALL.findall(line.partition("  #")[0]):
-                filled_in = PLACEHOLDER.sub("1", call.strip())
-                yield shlex.split(REDIRECTION.sub("", filled_in))
+            yield from typed_arguments(line)
+
+
+def typed_arguments(line: str) -> Iterator[list[str]]:
+    for call in WHOLE_CALL.findall(line.partition("  #")[0]):
+        filled_in = PLACEHOLDER.sub("1", call.strip())
+        yield shlex.split(REDIRECTION.sub("", filled_in))
 
 
 def parse_error(words: list[str]) -> str:
@@ -263,6 +353,17 @@ def test_the_cli_parses_every_command_line_in_a_code_block() -> None:
     lines = [(page, words) for page in pages() for words in typed_lines(page)]
     assert len(lines) > 300
     assert [(tree.place(page), words, error) for page, words in lines if (error := parse_error(words))] == []
+
+
+def test_the_cli_parses_every_example_in_its_help() -> None:
+    examples = [example for _, command in commands() for example in help_examples(command)]
+    lines = [words for example in examples for words in typed_arguments(example)]
+    assert len(lines) > 150
+    assert [(words, error) for words in lines if (error := parse_error(words))] == []
+
+
+def test_the_tables_of_links_name_only_commands_that_exist() -> None:
+    assert {*GROUP_OPTIONS, *RULES, *GUIDES} <= {" ".join(words) for words, _ in commands()}
 
 
 @pytest.mark.parametrize("line", ["describe", "status -o yml", "apply x.yaml --timeout soon", "whoami ada"])
