@@ -42,11 +42,13 @@ FLAT = {
     "SourceRole": "Role",
     "SourceTemplate": "Template",
     "SourceServer": "Server",
-    "SiteServer": "Server",
+    "SiteServer": "SourceServer",
     "ApplicationRollout": "Rollout",
 }
-"""The table of each of these parts links to the flat part, and omits its fields unless they are in `REDEFINED`."""
+"""The table of each of these parts links to the part that it extends, and omits that part's fields unless they are in `REDEFINED`."""
 REDEFINED = {("SiteServer", "interfaces"), ("ApplicationRollout", "window")}
+RESERVED = {"Transition"}
+"""Only Tiercast writes these parts, so they have no table."""
 IN_STEPS = "The same, as a migration"
 LONG = re.compile(r"<(\d+) bytes>")
 CATALOGUE = role_types.load()
@@ -165,7 +167,8 @@ def table(name: str) -> str:
             fields_by_text[f"{_value(reported)}{needed} | {reported['description']}"].append(f"`{field}`")
     description = part["description"]
     if flat := FLAT.get(name):
-        description += f" It also has the fields of [{flat}](document-fields.md#{flat.lower()})."
+        page = "" if flat in FLAT else "document-fields.md"
+        description += f" It also has the fields of [{flat}]({page}#{flat.lower()})."
     rows = [f"### {name}\n", description + "\n", "| Field | Value | Description |", "| --- | --- | --- |"]
     rows += [f"| {', '.join(fields)} | {text} |" for text, fields in fields_by_text.items()]
     return "\n" + "\n".join(rows) + "\n"
@@ -180,7 +183,7 @@ def _value(reported: Any) -> str:
     """In words; a part of the document by its name."""
     if "$ref" in reported:
         name = reported["$ref"].rpartition("/")[2]
-        return f"[{name}](#{name.lower()})"
+        return "map" if name in RESERVED else f"[{name}](#{name.lower()})"
     if "anyOf" in reported:
         return " or ".join(_value(one) for one in reported["anyOf"] if one.get("type") != "null")
     if "enum" in reported:
@@ -222,4 +225,4 @@ def test_every_part_of_the_document_has_its_table() -> None:
         if isinstance(value, type) and issubclass(value, model.Struct) and not name.startswith("_")
     }
     listed = {name for _, names_, _, _ in TABLES.findall(TEXT) for name in names_.split()}
-    assert parts - {"Struct"} <= listed
+    assert parts - {"Struct"} - RESERVED <= listed
