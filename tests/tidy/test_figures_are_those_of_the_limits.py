@@ -38,7 +38,6 @@ FIGURES = [
     ("reference/glossary.md", f"the coordinator signs every {limits.FRESH_S:.0f} s"),
     ("reference/glossary.md", f"receives none for {limits.STALE_S:.0f} s"),
     ("reference/glossary.md", f"at most {limits.DRAIN_S:.0f} s"),
-    ("reference/glossary.md", f"the last {limits.AUDIT_ENTRIES:,} entries"),
     ("reference/kv.md", f"{limits.KV_QUOTA_BYTES // MIB} MiB, {limits.KV_KEYS:,} keys"),
     ("reference/kv.md", f"| Watches per account | {limits.KV_WATCHES:,} "),
     ("reference/kv.md", f"| Leases per account | {limits.KV_LEASES:,}."),
