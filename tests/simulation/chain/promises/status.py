@@ -1,5 +1,6 @@
 """P4: the status is never better than the truth."""
 
+import math
 import re
 
 from tests.simulation.chain.promises.data import SYNCED_S
@@ -61,8 +62,8 @@ def check_versions(records, sites, now):
             records.disturbed(0.0, server=run.server, only={"expel"}) for run in own if run.serves(now)
         ):
             continue  # a revoked server is not reachable, and `server expel` has said that its programs still run
-        is_restored = any(one.kind == "restore" for one in records.requests)
-        if "unknown" in text and is_restored and records.excuse("P4: a revision that a restore has lost"):
+        if "unknown" in text and _may_run_lost_revision(records, own):
+            records.excuse("P4: a revision that a restore has lost")
             continue
         listed = {int(number) for number in re.findall(r"shop/(\d+)", text)}
         serving = {run.settings["version"] for run in own if run.program == "shop" and run.serves(now)}
@@ -78,6 +79,19 @@ def check_versions(records, sites, now):
             raise BrokenPromiseError(
                 "P4", f"{site} is listed under {text!r}, but its shops run {sorted(serving)}"
             )
+
+
+def _may_run_lost_revision(records, runs):
+    """Return whether the latest run of some role has a version that was requested before a restore."""
+    restored_at = max((one.at for one in records.requests if one.kind == "restore"), default=-math.inf)
+    latest = {run.role: run for run in runs}
+    return any(
+        run.settings["version"] == one.programs[role][0]["version"]
+        for one in records.accepted()
+        if one.at < restored_at
+        for role, run in latest.items()
+        if role in one.programs
+    )
 
 
 def check_groups(records, groups, now):
