@@ -13,7 +13,7 @@ const UNINTERRUPTED = new Set(["start", "reload", "upgrade"]);
 const CHOICES = {
   schedule: ["As scheduled", "Each site restarts in its maintenance window."],
   urgent: ["Urgent: now, only where this change applies", "Replicas restart in turn, and all other servers keep waiting."],
-  everywhere: ["Ignore the schedule: now, everywhere", "The changes that wait at other sites start too."],
+  everywhere: ["Ignore the schedule: now, everywhere", "The same applications' changes that wait at other sites start too."],
 };
 
 // A rollback starts everywhere unless it has an option, and it needs an explicit window to be scheduled.

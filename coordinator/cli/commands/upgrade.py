@@ -146,7 +146,7 @@ def _upload(
     "--now",
     "at_once",
     is_flag=True,
-    help="Start now, everywhere. Changes that wait for a maintenance window start too.",
+    help="Start now at every site. The forecast lists the waiting changes that start too.",
 )
 @click.option(
     "--refresh",

@@ -65,7 +65,7 @@ def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", opt
     """
     if waits_for_windows(view):
         return (
-            f"the servers restart as scheduled; to start all waiting changes now, everywhere, run `tiercast rollout resume{option} --now`; "
+            f"the servers restart as scheduled; to start the waiting changes now at every site, run `tiercast rollout resume{option} --now`; "
             "to start a change now, only where it applies, apply it with --urgent"
         )
     if view.state != "failed" or not view.blocking:

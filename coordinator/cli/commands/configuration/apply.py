@@ -61,7 +61,8 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     revision (42).
 
     By default, the change starts as scheduled, in the stages and the maintenance windows of the document. Use --urgent
-    to start it now, only where it applies, or --now to start it and all waiting changes now, everywhere.
+    to start it now, only where it applies, or --now to start it now at every site, together with the waiting changes
+    of the same applications.
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
@@ -145,9 +146,9 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
 def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Restore the document of an earlier revision, as a new revision.
 
-    A rollback ignores the stages and the maintenance window of the document. By default, it starts now, everywhere,
-    together with the changes that wait at other sites. Use --urgent to start it now, only where it applies, or --window
-    to schedule it.
+    A rollback ignores the stages and the maintenance window of the document. By default, it starts now at every site,
+    together with the waiting changes of the same applications. Use --urgent to start it now, only where it applies, or
+    --window to schedule it. If the last release is still staged, the rollback withdraws only that release.
 
     Failed replicas restart immediately. Healthy replicas restart in turn if the document or the undone change has
     stages, a window or a value for --keep.

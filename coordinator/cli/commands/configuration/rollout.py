@@ -127,7 +127,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         steer = click.option(
             "--now",
             is_flag=True,
-            help="Start the waiting changes now, everywhere, outside their maintenance windows.",
+            help="Start the changes that wait for a maintenance window now, at every site that is not frozen. Stages still apply.",
         )(steer)
     if action == "skip":
         steer = options.selector_option(

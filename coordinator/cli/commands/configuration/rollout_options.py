@@ -29,8 +29,8 @@ _FLAGS: dict[str, tuple[str, dict[str, Any]]] = {
     "window": ("--window", {"metavar": "22:00-05:00",
                "help": "Apply the change at each site only during this daily period, in the site's local time."}),
     "at_once": ("--now", {"is_flag": True,
-                "help": "Start now, everywhere. Windows and default stages are ignored, replicas restart together, and "
-                        "the changes that wait at other sites start too."}),
+                "help": "Start now at every site. Windows and default stages are ignored, replicas restart together, and "
+                        "the same applications' changes that wait for a window start too."}),
     "replace": ("--replace", {"is_flag": True, "help": "End the rollout in progress and make this change instead."}),
     "urgent": ("--urgent", {"is_flag": True,
                "help": "Start now, only where this change applies. Replicas restart in turn, other servers keep "
@@ -65,7 +65,7 @@ given = options.combine(
 )
 for_rollback = options.combine(
     option("urgent"),
-    option("at_once", "Roll back now, everywhere, and restart replicas together."),
+    option("at_once", "Roll back now at every site, and restart replicas together."),
     click.option("--stages", default="", metavar="1,10%,rest",
                  help=f"Roll back in stages, and stop at the first failure. {_STAGE_HELP}"),
     _shared,
