@@ -1,6 +1,7 @@
 """P2: no program restarts outside its window or against `keep`, unless an operator has requested exactly that."""
 
 import datetime as dt
+import itertools
 import zoneinfo
 
 import msgspec
@@ -103,14 +104,33 @@ def cannot_ask_its_site(records, server, now):
     )
 
 
+def _has_passed_a_rollout(request):
+    return any(
+        text in request.output for text in ("and includes this change", "passes the rollout in progress")
+    )
+
+
+def _last_release_time(records, request, role):
+    """Return when the last release of a role before a request began. No rollout that the request has passed is older."""
+    earlier = [one for one in records.accepted() if one.number < request.number]
+    times = (
+        one.at
+        for before, one in itertools.pairwise(earlier)
+        if one.kind == "apply"
+        and one.is_certain
+        and not (one.option("urgent") or _has_passed_a_rollout(one))
+        and changes.value_in(before, role, "version") != changes.value_in(one, role, "version")
+    )
+    return max(times, default=0.0)
+
+
 def _is_taken_along_by_undo(records, request, stopped):
     """Return whether a change has passed a rollout that the site had started, and that may just have been undone."""
-    if not any(
-        text in request.output for text in ("and includes this change", "passes the rollout in progress")
-    ):
+    if not _has_passed_a_rollout(request):
         return False
+    began = _last_release_time(records, request, stopped.role)
     has_started = any(
-        run.site == stopped.site and run.previous is not None and run.started_at < stopped.stopped_at
+        run.site == stopped.site and run.previous is not None and began <= run.started_at < stopped.stopped_at
         for run in records.runs
     )
     later = [one for one in records.accepted() if request.at < one.at <= stopped.stopped_at]
