@@ -1,13 +1,14 @@
-"""Finds the revisions that have edited an application's section of the source."""
+"""Finds the revisions that have edited an application's section of the source, and the release that a rollback undoes."""
 
 import anyio.to_thread
 
 from coordinator import errors
-from coordinator.config import application_parts, applications
+from coordinator.config import application_parts, applications, release_labels
 from coordinator.config.reading import application_sections
-from coordinator.mic.config import kept_source, plan
+from coordinator.mic.config import kept_source, plan, secret_pins
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
+from coordinator.mic.state.rollout_record import Record
 
 
 async def differing_sections(one: kept_source.Texts, other: kept_source.Texts) -> frozenset[str]:
@@ -28,10 +29,88 @@ async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> fr
     )
     if kept_source.is_source(before) and kept_source.is_source(after):
         return await differing_sections(before, after)
+    return await _recompiled_applications(ctx, old, new)
+
+
+async def _recompiled_applications(ctx: context.RequestContext, old: int, new: int) -> frozenset[str]:
     first, second = await ctx.document(old), await ctx.document(new)
     if first is None or second is None:
         return frozenset()
     return await plan.run_in_thread_if_large(ctx.state, application_parts.changed_applications, first, second)
+
+
+async def staged_release_to_undo(ctx: context.RequestContext, application: str) -> tuple[str, Record] | None:
+    """Return the track and the record of the last release of an application, or of the whole document, if that release is
+    still staged. A rollback then withdraws the release, and leaves the active revision as it is.
+    """
+    staged = [
+        (track, record)
+        for track, latest in ctx.root.state.tracks.items()
+        if (record := latest.staged) and not record.migration
+    ]
+    for track, record in sorted(staged, key=lambda one: one[1].first_version, reverse=True):
+        if await _is_release_of(ctx, record, application):
+            return None if await _has_been_passed(ctx, record, application) else (track, record)
+    return None
+
+
+async def _is_release_of(ctx: context.RequestContext, record: Record, application: str) -> bool:
+    """Return whether a staged rollout releases something that a rollback can restore, unlike a rotation or an upgrade. A
+    joint release belongs to an application only if it edits the application's section.
+    """
+    if application and application not in (record.applications or (application,)):
+        return False
+    active, staged = ctx.state.version.revision, record.version.revision
+    has_sources = await _have_sources(ctx, active, staged)
+    if not has_sources:
+        old, new = ctx.state.document, await ctx.document(staged)
+        if new is None or release_labels.of_document(old) != release_labels.of_document(new):
+            return False
+        if await plan.run_in_thread_if_large(ctx.state, secret_pins.rotated_versions, old, new):
+            return False
+    edited = await edited_sections(ctx, active, staged)
+    if application and len(record.applications) != 1:
+        return application in edited
+    if record.applications and not record.changes_shared_part:  # the revision may carry other releases too
+        edited &= set(record.applications) - {applications.DEFAULT}
+    return bool(edited) or not has_sources
+
+
+async def _have_sources(ctx: context.RequestContext, *revisions: int) -> bool:
+    sources = [await kept_source.files_of_revision(ctx, revision) for revision in revisions]
+    return all(map(kept_source.is_source, sources))
+
+
+async def _has_been_passed(ctx: context.RequestContext, record: Record, application: str) -> bool:
+    """Return whether a later change, such as a hotfix, has passed a staged release and is still in force."""
+    active, entries = ctx.state.version.revision, tracks.history_of_applications(ctx.state, ())
+    stored = [one.version.revision for one in entries if one.version.revision in ctx.state.records]
+    earlier = (revision for revision in stored if revision < record.first_version.revision)
+    start = next(earlier, min(stored, default=active))
+    if start == active or ctx.state.records[start].digest == ctx.state.content.digest:
+        return False
+    edited = await edited_sections(ctx, start, active)
+    if application:
+        return application in edited and application in await _recompiled_applications(ctx, start, active)
+    return bool(edited) or not await _have_sources(ctx, start, active)
+
+
+async def restores_active_state(ctx: context.RequestContext, application: str, revision: int) -> bool:
+    """Return whether a revision has the active document or, if an application is named, its active section."""
+    if (record := ctx.state.records.get(revision)) is None:
+        return False
+    if not application:
+        return record.digest == ctx.state.content.digest
+    return application not in await edited_sections(ctx, revision, ctx.state.version.revision)
+
+
+async def document_revision_to_restore(ctx: context.RequestContext) -> int:
+    """Return the revision whose document undoes the last change, or 0 if there is none."""
+    running, active = ctx.state.latest_rollout.in_progress, ctx.state.version
+    precedes_first_step = running is not None and running.migration is not None and running.base == active
+    if precedes_first_step or await staged_release_to_undo(ctx, ""):
+        return active.revision
+    return history.default_rollback_revision(ctx)
 
 
 async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:
@@ -39,8 +118,8 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
     """
     own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
-    if tracks.context_for_track(ctx, application).state.latest_rollout.staged is not None:
-        return await _revision_of_active_section(ctx, application)  # the last release is not active yet
+    if await staged_release_to_undo(ctx, application):
+        return await _revision_of_active_section(ctx, application)
     await _check_last_release(ctx, application)
     for revision in history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):

@@ -151,3 +151,24 @@ class TrackContext(context.RequestContext):
 
     def publish_postponed(self) -> None:
         self._root.publish_postponed()
+
+
+class PreviewContext(TrackContext):
+    """The context of the whole system as it would be after a transaction. It serves to plan a change that follows that
+    transaction, and cannot commit.
+    """
+
+    def __init__(self, actual: context.RequestContext, after: mic_state.State) -> None:
+        super().__init__(actual, actual.track, frozenset(), actual.rollout_progress, lambda *_: after)
+        self.catalogue = actual.catalogue
+
+    @property
+    def root(self) -> context.RequestContext:
+        return self
+
+    @property
+    def convergence(self) -> _Convergence:
+        return self._root.convergence
+
+    async def commit(self, change: context.Change) -> None:
+        raise AssertionError(f"a preview cannot commit: {change.detail}")

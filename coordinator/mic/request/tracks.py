@@ -37,6 +37,8 @@ class ProjectedTarget(mirror.SignedTarget, frozen=True):
 class _Views(dict[tuple[str, frozenset[str]], track_context.TrackContext]):
     """The views that have been used, by track and applications."""
 
+    is_per_track = True  # the views of a `PreviewContext` show its state
+
 
 class _Timers(dict[str, rollout_progress.Progress]):
     """The timers of each application's track."""

@@ -105,6 +105,8 @@ async def _choose_course(
     """Decide whether a change passes, joins or replaces the rollout in progress. If it does none of these, the guards
     reject it.
     """
+    if change.withdraws_release:
+        return _Course(requested, replaces=True)
     if overtaking.bypasses_running_rollout(ctx.state.latest_rollout.in_progress, change):
         if await precedence.hurries_staged_pin(ctx, change, requested):
             return _Course(requested, replaces=True)
@@ -170,7 +172,8 @@ async def _add_context_warnings(
     if change.adopted is not None:
         change_plan = transition.plan_adoption(change_plan)
     document, warnings = course.document, change_plan.warnings
-    if course.replaces and (record := ctx.state.latest_rollout.in_progress) is not None:
+    record = ctx.state.latest_rollout.in_progress
+    if course.replaces and record is not None and not change.withdraws_release:
         warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (

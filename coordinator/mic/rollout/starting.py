@@ -8,8 +8,8 @@ import msgspec
 
 from coordinator.apitypes import base, forecast_text
 from coordinator.apitypes import forecast as forecast_types
-from coordinator.config import expansion, topology
-from coordinator.config.changes import rendering, transition
+from coordinator.config import expansion, model, topology
+from coordinator.config.changes import diff, rendering, transition
 from coordinator.mic.config import (
     document_source,
     secret_pins,
@@ -30,6 +30,7 @@ MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
 SOURCE_ONLY = "unchanged: the new source compiles to the active document"
 STAGED_ONLY = "the change alters only the staged release, which continues with it"
+WITHDRAWAL = "the last release is still staged, so it is withdrawn, and the active revision stays"
 
 
 class BuiltChange(msgspec.Struct, frozen=True):
@@ -106,7 +107,7 @@ async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> Bui
     if running is not None and (proposal.merged is not None or proposal.repeats_staged_rollout):
         return BuiltChange(txn, await _join_running_rollout(txn, running, proposal))
     if proposal.is_unchanged:
-        return BuiltChange(txn, _repeat_active_document(txn, proposal))
+        return BuiltChange(txn, await _repeat_active_document(txn, proposal))
     if not proposal.policy.is_plain:
         await engine.protect_due_references(txn)
     if proposal.passes:
@@ -122,10 +123,15 @@ async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> Bui
     return BuiltChange(txn, response_for(proposal.caller, record, txn.state.rollout))
 
 
-def _repeat_active_document(txn: transaction.Transaction, proposal: request.Proposal) -> base.Applied:
+async def _repeat_active_document(txn: transaction.Transaction, proposal: request.Proposal) -> base.Applied:
     """Handle a request that brings no new revision. It can still end a rollout, or the wait for a window."""
-    ctx, state = txn.ctx, txn.ctx.state
-    if proposal.running is not None and proposal.ends_rollout:
+    ctx, state, withdraws = txn.ctx, txn.ctx.state, proposal.request.withdraws_release
+    if proposal.running is not None and withdraws:
+        txn.detail = f"{guards.describe(proposal.running)}: rollback"
+        txn.remember(state.version, state.content.digest)
+        reason = f"rolled back by {proposal.caller.name}"
+        txn.save(await engine.revert(txn, proposal.running, reason, engine.ABORTED))
+    elif proposal.running is not None and proposal.ends_rollout:
         engine.supersede(txn, proposal.running, None)
     if _opens_window(ctx, proposal):
         engine.bypass_windows(txn)
@@ -133,7 +139,7 @@ def _repeat_active_document(txn: transaction.Transaction, proposal: request.Prop
         txn.detail = f"revision {state.last_change.revision}: made urgent"
         engine.hurry_servers(txn, proposal.hurried, proposal.policy, restarts.URGENT)
     return base.Applied(
-        state.version, proposal.document.digest, state.rollout, unchanged=not proposal.hurried
+        state.version, proposal.document.digest, state.rollout, unchanged=not (proposal.hurried or withdraws)
     )
 
 
@@ -165,14 +171,18 @@ async def forecast_of(
     """Return the forecast of a change whose transaction has been built."""
     await txn.check_team_limits()  # a plan and a dry run do not reach the check of the commit
     predicted = await forecast.predict_for_transaction(txn, proposal)
-    if proposal.request.is_rollback and not proposal.is_unchanged:
-        change = proposal.request
+    change, staged = proposal.request, ctx.state.latest_rollout.staged
+    if change.is_rollback and staged is not None and proposal.ends_rollout:
+        predicted = undo_notes.add_withdrawal_note(ctx, predicted, staged, is_alone=proposal.is_unchanged)
+    if change.is_rollback and not proposal.is_unchanged:
         return undo_notes.add_rollback_note(ctx, predicted, change.source.revision, change.application)
     return predicted
 
 
 def plan_text(proposal: request.Proposal, difference: str) -> str:
     """Return the text of a plan. `difference` compares the new document with the active one."""
+    if proposal.request.withdraws_release:
+        return WITHDRAWAL
     if proposal.amends_staged:
         return STAGED_ONLY
     return SOURCE_ONLY if proposal.stores_only_source else difference
@@ -288,21 +298,51 @@ async def _join_running_rollout(
 async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
     """Return whether a change replaces an active, unconfirmed revision, but would leave that revision in force without
     its deadline: on the servers that wait for their stage or window, or as the revision to which a revert returns.
+    Raises `ConflictError` if that revision belongs to a migration, whose undo takes several steps itself.
     """
-    record, policy = proposal.running, proposal.policy
-    if record is None or not (record.activated and record.awaits_confirmation) or record.migration:
+    record, policy, prepares = proposal.running, proposal.policy, proposal.request.prepare_only
+    if record is None or not record.awaits_confirmation or proposal.is_unchanged or not proposal.ends_rollout:
         return False
-    if proposal.is_unchanged or not proposal.ends_rollout or not record.previous.revision:
+    if record.migration is not None:
+        is_delayed = policy.stages or policy.window or policy.skip_frozen
+        if record.migration.done and (
+            policy.confirm_s or prepares or (is_delayed and await _drops_unconfirmed_values(ctx, proposal))
+        ):
+            raise request.InProgressError(
+                f"{guards.describe(record)} is not confirmed, and this change would leave it in force without its deadline",
+                hint="undo the migration with `tiercast rollout abort` or keep it with `tiercast rollout confirm`, and "
+                "then repeat the command; or replace it with `--replace --now` and no other rollout option",
+            )
         return False
-    if policy.confirm_s or proposal.request.prepare_only:
+    if not (record.activated and record.previous.revision):
+        return False
+    if policy.confirm_s or prepares:
         return True
     if policy.is_plain and not (policy.skip_frozen or proposal.migration_steps):
         return False
-    scope = await scopes.of_revision(ctx, record.own_revision)
+    return await _drops_unconfirmed_values(ctx, proposal)
+
+
+async def _drops_unconfirmed_values(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+    """Return whether a change lacks a value of the unconfirmed rollout that it replaces."""
+    record, documents = proposal.running, ctx.state.latest_rollout.documents
+    assert record is not None
+    scope: scopes.Scope | None
+    if record.migration is not None and documents is not None:
+        scope = scopes.Scope(
+            await planning.run_in_thread_if_large(
+                ctx.state, diff.difference, documents.base, ctx.state.document, ctx.catalogue
+            )
+        )
+    else:
+        scope = await scopes.of_revision(ctx, record.own_revision)
     expanded = await planning.run_in_thread_if_large(
         proposal.document, expansion.expand, proposal.document.document
     )
-    return scope is None or bool(scope.servers_losing_values(ctx.state.expanded, expanded))
+    if scope is None or scope.servers_losing_values(ctx.state.expanded, expanded):
+        return True
+    altered = model.changed_names(ctx.state.document.servers, expanded.document.servers)
+    return any(one.name in altered for one in scope.difference.servers)
 
 
 async def abort_unconfirmed(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
@@ -370,7 +410,10 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
     if len(warnings) > WARNINGS:
         yield wording.and_more(len(warnings) - WARNINGS, "warning")
-    if (
+    if proposal.request.withdraws_release:
+        if proposal.request.options.is_given:
+            yield "a staged release is withdrawn immediately, so --stages, --by, --window and --confirm have no effect"
+    elif (
         proposal.is_unchanged
         and proposal.request.options.urgent
         and (hint := _hint_to_hurry(txn.ctx, proposal))
@@ -379,6 +422,13 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.site_by_server(proposal.document.document).keys() - enrolled.keys()):
         yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"
+    yield from _confirmation_warnings(txn, proposal)
+
+
+def _confirmation_warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:
+    replaced = proposal.running if proposal.ends_rollout and proposal.policy.auto_revert else None
+    if replaced and replaced.awaits_confirmation and replaced.migration and replaced.migration.done:
+        yield f"an automatic revert of this change returns to {guards.describe(replaced)}, which is not confirmed"
     record = txn.state.latest_rollout.in_progress
     if record is None or record.confirmation is None or not record.awaits_confirmation:
         return

@@ -24,7 +24,6 @@ from coordinator.mic.config import (
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context, idempotency, tracks
-from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import conditions, guards, shared_windows, team_limits
@@ -141,23 +140,25 @@ async def _start_change(
     change: request.ChangeRequest,
     document: document_source.Prepared,
 ) -> base.Applied:
-    """Start a change. If it must first undo an unconfirmed revision, it is checked before the undo, and planned again
-    after it.
+    """Start a change. If it must first undo an unconfirmed revision, it is checked against a preview of that undo,
+    and planned again after the undo.
     """
     parts = await routing.parts(ctx, caller, change, document)
     if (undo := await _undo_before(caller, parts[-1])) is None:
         return await _start_releases(ctx, caller, parts)
-    response = await _start_releases(ctx, caller, [_as_dry_run(one) for one in parts])
-    if not change.dry_run:
-        await undo.txn.commit()
-        change = _without_expected_base(change)
-        try:
-            response = await _start_releases(ctx, caller, await routing.parts(ctx, caller, change, document))
-        except errors.TiercastError as error:
-            error.message += "; the unconfirmed change has been undone nevertheless"
-            raise
-    text, predicted = combined_responses.after_undo(undo.response, response.plan_text, response.forecast)
-    return msgspec.structs.replace(response, plan_text=text, forecast=predicted)
+    guards.check_base(ctx, change, await _pinned_digest(ctx, caller, change, document))
+    change, after = _without_expected_base(change), await undo.txn.preview()
+    parts = await routing.parts(after, caller, msgspec.structs.replace(change, dry_run=True), document)
+    response = await _start_releases(after, caller, parts)
+    if change.dry_run:
+        return _as_not_started(ctx, combined_responses.applied_after_undo(undo.response, response))
+    await undo.txn.commit()
+    try:
+        response = await _start_releases(ctx, caller, await routing.parts(ctx, caller, change, document))
+    except errors.TiercastError as error:
+        error.message += "; the unconfirmed change has been undone nevertheless"
+        raise
+    return combined_responses.applied_after_undo(undo.response, response)
 
 
 async def _undo_before(caller: context.Caller, part: routing.ReleasePart) -> starting.BuiltChange | None:
@@ -166,6 +167,7 @@ async def _undo_before(caller: context.Caller, part: routing.ReleasePart) -> sta
     if not (part.change.options.replace and record is not None and record.awaits_confirmation):
         return None
     proposal = await proposing.propose(part.ctx, caller, part.change, part.document)
+    team_limits.check_proposal(part.ctx, proposal)
     is_needed = await starting.must_abort_unconfirmed(part.ctx, proposal)
     return await starting.abort_unconfirmed(part.ctx, proposal) if is_needed else None
 
@@ -232,11 +234,22 @@ async def _commit_unless_dry_run(
     if not change.dry_run:
         await planning.yield_if_large(txn.state)
         await (_commit_apply(txn, change.application) if change.kind is Kind.APPLY else txn.commit())
-    elif not response.unchanged:  # nothing was started
-        return msgspec.structs.replace(
-            response, version=txn.ctx.state.version, rollout="", traceparent="", migration="", staged=False
-        )
+    elif not response.unchanged:
+        return _as_not_started(txn.ctx, response)
     return response
+
+
+def _as_not_started(ctx: context.RequestContext, response: base.Applied) -> base.Applied:
+    parts = tuple(_as_not_started(ctx, one) for one in response.parts)
+    return msgspec.structs.replace(
+        response,
+        version=ctx.state.version,
+        rollout="",
+        traceparent="",
+        migration="",
+        staged=False,
+        parts=parts,
+    )
 
 
 async def _check_and_drop_base(
@@ -310,25 +323,43 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         document = await _load_pinned_document(ctx, change.source)
     async with section_files.locate_errors(ctx, change.application, change.source):
         parts = await routing.parts(ctx, caller, change, document)
-        plans = [await _plan(caller, part, arguments) for part in parts]
-    await _check_shared_windows(ctx, caller, parts)
-    if undo := await _undo_before(caller, parts[-1]):
-        text, predicted = combined_responses.after_undo(undo.response, plans[-1].text, plans[-1].forecast)
-        plans[-1] = msgspec.structs.replace(plans[-1], text=text, forecast=predicted)
-    if not tracks.application_names(ctx.state):
-        return plans[0]
-    planned = plans[0]
-    if len(plans) > 1:
-        whole = await planning.plan(
-            ctx, await routing.document_with_all_releases(ctx, caller, change, document), caller.entry
-        )
-        content = await planning.run_in_thread_if_large(
-            planning.larger_document(ctx, document), excerpt.plan, whole, full=arguments.full
-        )
-        planned = combined_responses.combine_plans(
-            plans, msgspec.structs.replace(plans[-1], verdict=whole.verdict, plan=content.data)
-        )
+        if (undo := await _undo_before(caller, parts[-1])) is None:
+            planned = await _plan_releases(ctx, caller, (change, document), parts, arguments)
+        else:
+            after = await undo.txn.preview()
+            parts = await routing.parts(after, caller, change, document)
+            planned = await _plan_releases(after, caller, (change, document), parts, arguments)
+            planned = combined_responses.plan_after_undo(undo.response, planned)
+            planned = msgspec.structs.replace(
+                planned, base=ctx.state.version, base_digest=ctx.state.content.digest
+            )
+    if undo is None and not tracks.application_names(ctx.state):
+        return planned
     return msgspec.structs.replace(planned, digest=await _pinned_digest(ctx, caller, change, document))
+
+
+async def _plan_releases(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    requested: tuple[request.ChangeRequest, document_source.Prepared],
+    parts: Sequence[routing.ReleasePart],
+    arguments: base.Plan,
+) -> base.Planned:
+    """Return one plan for the `parts` into which the `requested` change has been divided."""
+    change, document = requested
+    plans = [await _plan(caller, part, arguments) for part in parts]
+    await _check_shared_windows(ctx, caller, parts)
+    if len(plans) == 1:
+        return plans[0]
+    whole = await planning.plan(
+        ctx, await routing.document_with_all_releases(ctx, caller, change, document), caller.entry
+    )
+    content = await planning.run_in_thread_if_large(
+        planning.larger_document(ctx, document), excerpt.plan, whole, full=arguments.full
+    )
+    return combined_responses.combine_plans(
+        plans, msgspec.structs.replace(plans[-1], verdict=whole.verdict, plan=content.data)
+    )
 
 
 async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: base.Plan) -> base.Planned:
@@ -365,7 +396,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
     )
     planned = base.Planned(
-        verdict="direct" if proposal.amends_staged else change_plan.verdict,
+        verdict="direct" if proposal.amends_staged or change.withdraws_release else change_plan.verdict,
         base=state.version,
         base_digest=state.content.digest,
         digest=proposal.document.digest,
@@ -412,7 +443,8 @@ def earlier_response(
                 raise idempotency.reused_key_error(f"the earlier request started {guards.describe(record)}")
             return starting.response_for(caller, record, ctx.state.rollout)
     if preparation := idempotency.earlier_preparation(ctx, caller, change.digest):
-        return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
+        rollout = ctx.state.rollout if change.is_rollback else ""  # it has withdrawn a staged release
+        return base.Applied(preparation.version, preparation.digest, rollout, unchanged=False)
     if entry := idempotency.earlier_activation(ctx, caller, change.digest):
         traceparent = trace_context.rollout_header(caller.trace, entry.id)
         return base.Applied(
@@ -439,11 +471,10 @@ async def _document_from_history(
             revision = change.source.revision or await section_history.revision_to_restore(
                 ctx, change.application
             )
-            await guards.check_staged_release_is_replaced(ctx, change, revision)
             message = change.message or f"rollback of {change.application} to revision {revision}"
             change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
         return change, await routing.with_section(ctx, change.application, change.source)
-    revision = change.source.revision or history.default_rollback_revision(ctx)
+    revision = change.source.revision or await section_history.document_revision_to_restore(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
     message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)

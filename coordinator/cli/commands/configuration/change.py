@@ -448,6 +448,17 @@ class Rollback(ChangeSubmitter):
     therefore changes nothing.
     """
 
+    def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
+        answer = super().send(path, request, named)
+        applied = answer.as_(base.Applied)
+        is_withdrawal = applied.version.revision == request.get("if_revision") and not (
+            applied.unchanged or applied.migration
+        )
+        if is_withdrawal and self._choice.level is rollout_wait.Level.REACHABLE:
+            # Only a staged release is undone, so the windows of the active revision do not concern the command.
+            self._choice = msgspec.structs.replace(self._choice, level=rollout_wait.Level.SCHEDULED)
+        return answer
+
     def _plan(self, source: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
         return review.fetch_rollback_plan(self._client, source, rollout)
 

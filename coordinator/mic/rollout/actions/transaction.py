@@ -16,7 +16,7 @@ from coordinator.config import expansion, identities, release_labels
 from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
-from coordinator.mic.request import change_events, context, idempotency, tracks
+from coordinator.mic.request import change_events, context, idempotency, track_context, tracks
 from coordinator.mic.restarts import earlier_revisions, pending
 from coordinator.mic.rollout.actions import history_entries, state_writes
 from coordinator.mic.rollout.planning import (
@@ -590,6 +590,17 @@ class Transaction:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
         `RequestContext.commit` and `for_whole_system`.
         """
+        if await self._complete():
+            await self._write()
+
+    async def preview(self) -> context.RequestContext:
+        """Return the context of the whole system as the commit would leave it. Raises what `commit` raises before it writes."""
+        whole = copy.copy(self)
+        await whole._complete()  # noqa: SLF001 the same class
+        return track_context.PreviewContext(self.ctx.root, whole.state)
+
+    async def _complete(self) -> bool:
+        """Derive the signed state of the whole system, and return whether there is anything to write."""
         await self.check_team_limits()
         self._hold_halted_release_servers()
         await self.update_restart_delays()
@@ -597,7 +608,7 @@ class Transaction:
         if adopted is not None and self.target.unconfirmed is None:
             self.unprotect_newer_sites(adopted.content)
         if self.state is self.ctx.state and not write_back.target_lacks_application(self.ctx.root.state):
-            return
+            return False
         if write_back.system_has_applications(self.ctx, self.state):
             joint = self.ctx.applications if self.ctx.track == tracks.JOINT else ()
             await self._merge_track_into_system()
@@ -606,7 +617,7 @@ class Transaction:
             self._sign()
         else:
             await self._name_earlier_revisions()
-        await self._write()
+        return True
 
     async def _write(self) -> None:
         ctx, before, after = self.ctx, self.ctx.state, self.state

@@ -1,7 +1,7 @@
 """Says which changes an abort or a rollback undoes, and which later changes it keeps."""
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import msgspec
 
@@ -24,17 +24,70 @@ def add_abort_note(
     """Add the note for an abort that leads to the state `after`."""
     if record.migration is not None:
         return predicted
-    text = f"undoes {_describe(record.first_version.revision, record.author, record.message)}"
-    later = _active_revisions_after(
-        ctx, record.own_revision if record.activated else record.first_version.revision
-    )
     previous = ctx.state.records.get(record.previous.revision)
     is_plain_return = record.activated and previous is not None and previous.digest == after.content.digest
+    text, later = _describe_undo(record), _later_changes(ctx, record)
     if later:
         text += f"; {'also undoes' if is_plain_return else 'keeps'} {_listing(ctx, later)}"
     if record.activated and predicted.restarts and (untried := _unfinished_before(ctx, record)):
         text += f"; starts {_listing(ctx, untried)}, whose own rollout had not finished"
-    return _with_note(predicted, text)
+    undone = _revisions_of(record) | set(later if is_plain_return else ())
+    return _with_note(_without_undone_revisions(ctx, predicted, undone), text)
+
+
+def add_withdrawal_note(
+    ctx: context.RequestContext, predicted: forecast.Forecast, record: Record, *, is_alone: bool
+) -> forecast.Forecast:
+    """Add the note for a rollback that ends a staged release. `is_alone` means that it undoes nothing else."""
+    if is_alone:
+        return add_abort_note(ctx, predicted, record, ctx.state)
+    predicted = _without_undone_revisions(ctx, predicted, _revisions_of(record))
+    return _with_note(predicted, f"also {_describe_undo(record)}, which is staged")
+
+
+def _describe_undo(record: Record) -> str:
+    text = f"undoes {_describe(record.first_version.revision, record.author, record.message)}"
+    return f"{text} for {wording.listing(record.applications)}" if len(record.applications) > 1 else text
+
+
+def _revisions_of(record: Record) -> set[int]:
+    return {record.first_version.revision, record.own_revision, *record.earlier_revisions}
+
+
+def _later_changes(ctx: context.RequestContext, record: Record) -> list[int]:
+    """Return the revisions that have changed the applications of a rollout since it began, newest first. Revisions that
+    cancel each other are left out.
+    """
+    first = record.own_revision if record.activated else record.first_version.revision
+    kept: list[int] = []
+    for number in reversed(_active_revisions_after(ctx, first)):
+        revision, parents = ctx.state.records[number], [ctx.state.records[one].parent for one in kept]
+        if revision.digest != revision.parent and revision.digest in parents:
+            del kept[parents.index(revision.digest) :]
+        else:
+            kept.append(number)
+    others = _revisions_of_other_applications(ctx, record.applications)
+    return [number for number in reversed(kept) if number not in others]
+
+
+def _revisions_of_other_applications(ctx: context.RequestContext, applications: Collection[str]) -> set[int]:
+    entries = tracks.history_of_applications(ctx.state, ())
+    own = {one.version.revision for one in entries if tracks.affects_applications(one, applications)}
+    return {one.version.revision for one in entries} - own
+
+
+def _without_undone_revisions(
+    ctx: context.RequestContext, predicted: forecast.Forecast, undone: set[int]
+) -> forecast.Forecast:
+    """Keep a forecast from saying that the restarts of an undo take along the very revisions that it undoes."""
+    groups = []
+    for group in predicted.restarts:
+        applications = (group.application,) if group.application else ()
+        dropped = undone | _revisions_of_other_applications(ctx, applications)
+        waiting = tuple(number for number in group.waiting_revisions if number not in dropped)
+        is_undo = group.cause == forecast.CHANGE
+        groups.append(msgspec.structs.replace(group, waiting_revisions=waiting) if is_undo else group)
+    return msgspec.structs.replace(predicted, restarts=tuple(groups))
 
 
 def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]:
@@ -67,6 +120,7 @@ def add_rollback_note(
             if (len(one.applications) == 1 or not one.keeps_versions) and not _repeats_revision(ctx, one)
         }
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
+    predicted = _without_undone_revisions(ctx, predicted, set(later))
     if active := release_names.activated_as(ctx, restored):
         predicted = _with_note(
             predicted,

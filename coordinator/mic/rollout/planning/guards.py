@@ -16,7 +16,7 @@ from coordinator.config.changes import application_changes, diff, removal_guard,
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import known_versions, renames, section_history
+from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
@@ -156,20 +156,23 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
         raise _with_overtake_hint(rollout_conflict_error(record), record, proposal.request)
 
 
-async def check_staged_release_is_replaced(
-    ctx: context.RequestContext, change: request.ChangeRequest, restored: int
-) -> None:
-    """Reject the rollback of an application to its active section if a staged release would continue regardless."""
-    name = change.application
-    record = tracks.context_for_track(ctx, name).state.latest_rollout.staged
-    if record is None or change.options.replace or restored not in ctx.state.records:
+def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a rollback that would withdraw a staged release, if it asks for a schedule, or if it has no option although
+    the release is not that of a single application.
+    """
+    options, record = proposal.request.options, proposal.running
+    if record is None or not proposal.request.withdraws_release or options.replace:
         return
-    if name not in await section_history.edited_sections(ctx, restored, ctx.state.version.revision):
-        raise request.InProgressError(
-            f"{describe(record)} has not ended, so it is the release to undo",
-            hint=f"undo it with `tiercast rollout abort --app {name}`, or add `--replace`; "
+    if options.is_given:
+        raise rollout_conflict_error(record, ", and a rollback can withdraw it only immediately")
+    if ctx.track == tracks.JOINT and not options.urgent:
+        error = rollout_conflict_error(record, ", and it is the release that a rollback would undo")
+        error.hint = scope_hint_to_release(
+            "to undo it, run `tiercast rollout abort` or add `--urgent`; "
             "to undo an earlier release, name the revision to restore with `--to N`",
+            record,
         )
+        raise error
 
 
 def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -375,6 +378,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_check_strand_names, even_if_unchanged=True),
     Guard(_check_artifacts_exist),
     Guard(_check_no_rollout_running, in_plan="waits"),
+    Guard(_check_withdrawal_is_intended, in_plan="waits", even_if_unchanged=True),
     Guard(_check_not_frozen, in_plan="frozen"),
     Guard(_check_renames_unambiguous),
     Guard(_check_removals_not_renames, in_plan=renames.RULE),

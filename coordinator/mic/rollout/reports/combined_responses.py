@@ -35,7 +35,20 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
     )
 
 
-def after_undo(
+def applied_after_undo(undo: base.Applied, applied: base.Applied) -> base.Applied:
+    """Return the response to a change that needs an undo first. The undo is a change, even if nothing follows it."""
+    text, predicted = _after_undo(undo, applied.plan_text, applied.forecast)
+    return msgspec.structs.replace(applied, plan_text=text, forecast=predicted, unchanged=False)
+
+
+def plan_after_undo(undo: base.Applied, planned: base.Planned) -> base.Planned:
+    """Return the plan of a change that needs an undo first."""
+    text, predicted = _after_undo(undo, planned.text, planned.forecast)
+    verdict = "direct" if planned.verdict == "unchanged" else planned.verdict
+    return msgspec.structs.replace(planned, text=text, forecast=predicted, verdict=verdict)
+
+
+def _after_undo(
     undo: base.Applied, text: str, predicted: forecast.Forecast | None
 ) -> tuple[str, forecast.Forecast | None]:
     """Return the text and the forecast of a change, preceded by those of the undo that the change needs first."""

@@ -143,6 +143,8 @@ def _server_progress_states(
             yield _STARTING
         elif facts.sync not in {_Sync.CONVERGED, _Sync.FAILED, _Sync.HELD}:
             yield stages.FAILED
+        elif _must_leave_later_revision(ctx, server, entry):
+            yield stages.RUNNING
         elif not attribution.has_started(server):
             wait = _wait_reason(ctx, server)
             if is_affected or (place.name in hurried and wait == stages.RUNNING):
@@ -158,6 +160,14 @@ def _server_progress_states(
                 if result is _Health.HEALTHY
                 else stages.RUNNING
             )
+
+
+def _must_leave_later_revision(
+    ctx: context.RequestContext, server: names.ServerId, entry: records.Rollout
+) -> bool:
+    """Return whether a canary of a withdrawn release still waits for its turn to return to the active revision."""
+    restart, runs = pending.restart_of(ctx, server), pending.running_revision(ctx, server)
+    return restart is not None and runs > entry.version.revision and runs in restart.changes
 
 
 def _early_starting_servers(ctx: context.RequestContext) -> set[names.ServerName]:

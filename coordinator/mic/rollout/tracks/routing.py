@@ -58,7 +58,26 @@ async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
+    if change.is_rollback and (part := await _part_withdrawing_release(ctx, change)):
+        return [part]
     return [_with_warnings_of(part, requested) for part in await _divide(ctx, caller, change, requested)]
+
+
+async def _part_withdrawing_release(
+    ctx: context.RequestContext, change: request.ChangeRequest
+) -> ReleasePart | None:
+    """Return the part for a rollback to the state before a staged release, if that release is the last one."""
+    found = await section_history.staged_release_to_undo(ctx, change.application)
+    if found is None or not await section_history.restores_active_state(
+        ctx, change.application, change.source.revision
+    ):
+        return None
+    track, record = found
+    return ReleasePart(
+        tracks.context_for_track(ctx, track, record.applications),
+        msgspec.structs.replace(change, withdraws_release=True, applications=record.applications),
+        await secret_pins.active_document(ctx),
+    )
 
 
 def _with_warnings_of(part: ReleasePart, origin: _Prepared) -> ReleasePart:

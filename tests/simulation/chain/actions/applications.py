@@ -168,6 +168,15 @@ def undo_application(world, what, team):
         world.request("release", ("rollout", "resume", "--now", *_application(world, team)))
 
 
+@registry.action(weight=0, team=(teams.SIGNS, teams.SHOP), options=("",))
+def roll_back_application(world, team, options):
+    """For stories: the rollback must be accepted and complete."""
+    words = ("rollback", "--yes", "--timeout", "90s", *_application(world, team), *options.split())
+    result = world.request("rollback", words, must=True)
+    if "nothing was rolled back" in result.errors:
+        raise BrokenPromiseError("story", f"the rollback reports no change: {result.errors}")
+
+
 @registry.action(weight=0, site=registry.site, versions=("0",))
 def expect_signs(world, site, versions):
     """`versions` lists the versions of the signs that serve at a site, in ascending order."""

@@ -186,23 +186,6 @@ async def test_a_rollback_does_not_claim_to_undo_the_revision_that_a_recovery_ha
     assert "(signs 2)" not in response["plan_text"]
 
 
-async def test_a_rollback_during_a_staged_release_undoes_only_that_release():
-    staged = settings(shop={"rollout": CANARY})
-    teams = await two_teams.Teams().open(source("1", "1", staged))
-    running = (await teams.change(source("2", "1", staged), 60, at_once=True))["version"][1]
-    await teams.change(source("3", "1", staged))
-    await teams.change(source("3", "2", staged))
-    back = (await teams.answer(Verb.HISTORY, base.History(application="shop")))["back"]
-    assert (back, both(teams)) == (running, ("3 2", "2 2"))
-    for options in ({}, {"to": back}, {"urgent": True}):
-        code, error = await teams.ask(Verb.ROLLBACK, base.Rollback(application="shop", **options))
-        assert (code, "`tiercast rollout abort --app shop`" in error["hint"]) == ("conflict", True)
-    await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", to=back, replace=True))
-    await teams.run(10)
-    assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
-    assert await teams.text() == source("2", "2", staged)
-
-
 def with_helper(count, argument="1"):
     template = {"type": "process", "params": {"command": ["helper", argument]}}
     role = {"like": "helper", "count": count}

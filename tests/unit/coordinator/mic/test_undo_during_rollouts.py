@@ -1,0 +1,269 @@
+"""A rollback, an abort and `--replace` undo one release, and their forecasts say what they will do."""
+
+import pytest
+
+from coordinator.apitypes import base
+from tests.support import branches, two_teams
+from tests.support.branches import document
+from tests.support.two_teams import CANARY, NIGHT, settings, source
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+STAGED = settings(shop={"rollout": CANARY}, signs={"rollout": CANARY})
+OPTIONS = [{}, {"urgent": True}, {"replace": True}]
+REGION = {"variables": {"region": "us"}}
+
+
+def both(teams):
+    return teams.versions("shop"), teams.versions("signs")
+
+
+def pin(site, version):
+    return settings(shop={"sites": {site: {"variables": {"shop": version}}}})
+
+
+async def teams_at_version_2():
+    teams = await two_teams.Teams().open(source("1", "1", STAGED))
+    await teams.change(source("2", "1", STAGED), 26, at_once=True)
+    await teams.change(source("2", "2", STAGED), 26, at_once=True)
+    return teams
+
+
+async def roll_back(teams, application="", **options):
+    """Do what the command does, which takes the revision from the history."""
+    back = (await teams.answer(Verb.HISTORY, base.History(application=application)))["back"]
+    result = await teams.ask(Verb.ROLLBACK, base.Rollback(application=application, to=back, **options))
+    await teams.run(4)
+    return result
+
+
+def undo_notes(response):
+    return [one["message"] for one in response["forecast"]["notes"] if one["kind"] == "undo"]
+
+
+def taken_along(response):
+    groups = (one for one in response["forecast"]["restarts"] if one["cause"] == "change")
+    return {number for one in groups for number in one["waiting_revisions"]}
+
+
+# --- a rollback during a staged release -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("options", OPTIONS, ids=str)
+@pytest.mark.parametrize("application", ["shop", ""])
+async def test_a_rollback_withdraws_only_the_staged_release_that_came_last(application, options):
+    teams = await teams_at_version_2()
+    await teams.change(source("2", "3", STAGED), 4)
+    release = (await teams.change(source("3", "3", STAGED), 4, application="shop"))["version"][1]
+    assert both(teams) == ("3 2", "3 2")
+    code, response = await roll_back(teams, application, **options)
+    assert (code, response["unchanged"], response["warnings"]) == ("", False, [])
+    assert undo_notes(response) == [f"undoes revision {release} by admin"]
+    assert (both(teams), await teams.releases()) == (("2 2", "3 2"), [("signs", "running")])
+    assert await teams.text() == source("2", "2", STAGED)
+
+
+async def test_the_plan_and_the_dry_run_of_such_a_rollback_describe_the_withdrawal():
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED))
+    planned = await teams.answer(
+        Verb.PLAN, base.Plan(source=base.Source(), rollback=True, application="shop")
+    )
+    tried = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", dry_run=True))
+    assert teams.ctx.state.prepared is not None
+    done = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop"))
+    assert (planned["verdict"], teams.ctx.state.prepared) == ("direct", None)
+    assert planned["forecast"] == tried["forecast"] == done["forecast"]
+    assert [one["sites"] for one in done["forecast"]["restarts"]] == [["north"]]
+
+
+async def test_a_repeated_request_does_not_roll_back_a_second_release():
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED))
+    request = base.Rollback(application="shop")
+    for _ in range(2):
+        code, response = await teams.world.ask(teams.mic, Verb.ROLLBACK, request, request="same")
+        assert (code, response["unchanged"], bool(response["rollout"])) == ("", False, True)
+        await teams.fail_over()
+    await teams.run(6)
+    assert both(teams) == ("2 2", "2 2")
+
+
+async def test_a_rollback_does_not_withdraw_a_release_immediately_if_it_asks_for_a_window():
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED))
+    assert (await roll_back(teams, "shop", **NIGHT))[0] == "conflict"
+    code, response = await roll_back(teams, "shop", replace=True, **NIGHT)
+    assert (code, len(response["warnings"]), both(teams)) == ("", 1, ("2 2", "2 2"))
+
+
+@pytest.mark.parametrize("application", ["shop", ""])
+async def test_an_urgent_rollback_undoes_the_hotfix_that_has_passed_a_staged_release(application):
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED), 4)
+    await teams.change(source("3", "2", STAGED, pin("south", "fix")), 4, urgent=True)
+    assert teams.versions("shop") == "3 fix"
+    assert (await roll_back(teams, application, urgent=True))[0] == ""
+    assert (teams.versions("shop"), await teams.releases()) == ("3 2", [("shop", "running")])
+    assert (await roll_back(teams, application, urgent=True))[0] == ""
+    assert (teams.versions("shop"), await teams.releases()) == ("2 2", [])
+
+
+@pytest.mark.parametrize("application", ["shop", ""])
+async def test_a_pin_that_alters_only_the_staged_release_does_not_send_a_rollback_further_back(application):
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED), 4)
+    await teams.change(source("3", "2", STAGED, pin("south", "2")), 4, urgent=True)
+    assert (await roll_back(teams, application, replace=True))[0] == ""
+    assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
+
+
+@pytest.mark.parametrize("options", OPTIONS[1:], ids=str)
+@pytest.mark.parametrize("application", ["shop", ""])
+async def test_a_rollback_withdraws_only_a_staged_joint_release(application, options):
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED, REGION))
+    assert await teams.releases() == [("shop signs", "running")]
+    assert (await roll_back(teams, application))[0] == "conflict"
+    code, response = await roll_back(teams, application, **options)
+    assert (code, undo_notes(response)[0].endswith("for shop, signs")) == ("", True)
+    assert (both(teams), teams.versions("signs", 2), await teams.releases()) == (("2 2", "2 2"), "eu eu", [])
+
+
+async def test_a_staged_change_of_a_shared_value_is_not_the_last_release_of_an_application():
+    teams = await teams_at_version_2()
+    await teams.change(source("2", "2", STAGED, REGION), 4)
+    response = (await roll_back(teams, "shop", replace=True, dry_run=True))[1]
+    assert [note.startswith("also undoes") for note in undo_notes(response)] == [False, True]
+    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
+    assert (both(teams), teams.versions("signs", 2)) == (("1 1", "2 2"), "us eu")
+
+
+@pytest.mark.parametrize("options", OPTIONS[1:], ids=str)
+async def test_a_rollback_without_applications_withdraws_only_the_staged_release(options):
+    chain = await branches.Chain().open()
+    await chain.change(document("v2"), 10)
+    await chain.change(document("v3"), 14, stages=("site:a", "rest"), stage_s=600.0)
+    assert chain.versions().startswith("v3")
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback()))[0] == "conflict"
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(**options)))[0] == ""
+    await chain.run(20)
+    assert chain.versions() == "v2 v2 v2 v2 v2 v2"
+
+
+# --- replacing an unconfirmed change ----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("is_declared", "versions", "options"),
+    [
+        (False, "13", NIGHT),
+        (False, "31", {"stages": ("site:north", "rest")}),
+        (False, "11", NIGHT),
+        (True, "13", {"stages": ("site:north", "rest")}),
+        (True, "31", {"confirm_s": 60.0}),
+        (True, "33", NIGHT),
+    ],
+    ids=str,
+)
+async def test_the_plan_of_a_replacement_starts_from_the_confirmed_revision(is_declared, versions, options):
+    teams = await two_teams.Teams().open(source("1", "1", is_declared=is_declared))
+    await teams.change(source("2", "1", is_declared=is_declared), confirm_s=600.0)
+    state, text = teams.ctx.state, source(*versions, is_declared=is_declared)
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(text), replace=True, **options))
+    expected = {
+        "if_revision": planned["base"][1],
+        "if_digest": planned["digest"],
+        "if_base_digest": planned["base_digest"],
+    }
+    tried = await teams.change(text, 0, replace=True, dry_run=True, **options, **expected)
+    assert (teams.ctx.state is state, tried["version"][1]) == (True, state.version.revision)
+    done = await teams.change(text, 0, replace=True, **options, **expected)
+    assert (planned["verdict"], tried["unchanged"], done["unchanged"]) == ("direct", False, False)
+    assert tried["forecast"]["restarts"] == planned["forecast"]["restarts"]
+    if not (is_declared and versions == "33"):  # each release of a change is planned as if it were the first
+        assert tried["plan_text"] == done["plan_text"]
+        assert planned["forecast"] == done["forecast"]
+
+
+async def chain_with_unconfirmed_migration():
+    chain = await branches.Chain().open()
+    await chain.change(document("v2", hosts={"a2": 40}), 60, steps=-1, confirm_s=600.0)
+    assert (chain.record.awaits_confirmation, chain.record.migration.done) == (True, 2)
+    return chain
+
+
+@pytest.mark.parametrize("options", [NIGHT, {"stages": ("site:a", "rest")}, {"confirm_s": 60.0}], ids=str)
+@pytest.mark.parametrize(
+    "wanted", [document("v3", hosts={"a2": 40}), document("v2")], ids=["version", "address"]
+)
+async def test_a_delayed_change_cannot_leave_an_unconfirmed_migration_without_its_deadline(wanted, options):
+    chain = await chain_with_unconfirmed_migration()
+    code, error = await chain.apply(wanted, replace=True, steps=-1, **options)
+    assert (code, "`tiercast rollout abort`" in error["hint"]) == ("conflict", True)
+    assert chain.target.unconfirmed is not None
+
+
+async def test_a_change_replaces_an_unconfirmed_migration_if_it_starts_now_or_keeps_all_its_values():
+    chain = await chain_with_unconfirmed_migration()
+    extended = document(
+        "v2", hosts={"a2": 40}, change=lambda plain: plain["sites"]["b"]["labels"].update(x="y")
+    )
+    await chain.change(extended, replace=True, dry_run=True, **NIGHT)
+    newer = document("v3", hosts={"a2": 40})
+    response = await chain.change(newer, replace=True, auto_revert=True, dry_run=True)
+    assert any("which is not confirmed" in warning for warning in response["warnings"])
+    await chain.change(newer, 20, replace=True, at_once=True)
+    assert chain.versions() == "v3 v3 v3 v3 v3 v3"
+
+
+async def test_the_setting_replace_does_not_end_an_unconfirmed_migration():
+    replacing = {"rollout": {"replace": True}}
+    moved = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
+    teams = await two_teams.Teams().open(source("1", "1", replacing))
+    await teams.change(source("2", "1", replacing, moved), 20, steps=-1, confirm_s=600.0)
+    assert (await teams.apply(source("3", "1", replacing, moved), **NIGHT))[0] == "conflict"
+    assert teams.ctx.state.latest_rollout.in_progress.awaits_confirmation
+
+
+# --- the forecast of an undo ------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("options", [NIGHT, {"stages": ("site:north", "rest"), "stage_s": 600.0}], ids=str)
+async def test_an_abort_does_not_name_the_revisions_of_another_application(options):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    release = (await teams.change(source("2", "1"), **options))["version"][1]
+    for signs in "21":
+        await teams.change(source("2", signs), application="signs")
+    response = (await teams.steer("abort", application="shop"))[1]
+    assert undo_notes(response) == [f"undoes revision {release} by admin"]
+
+
+@pytest.mark.parametrize("how", ["abort", "rollback"])
+@pytest.mark.parametrize("options", [NIGHT, {"auto_revert": True, "stage_s": 600.0}], ids=str)
+async def test_an_undo_does_not_take_along_the_release_that_it_undoes(options, how):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    teams.servers["south-a"].is_online = False
+    await teams.run(4)
+    await teams.change(source("2", "1"), 10, **options)
+    await teams.change(source("2", "2"), application="signs")
+    undo = teams.steer("abort", application="shop") if how == "abort" else roll_back(teams, "shop")
+    code, response = await undo
+    offline = [one for one in response["forecast"]["restarts"] if one["offline"] and one["cause"] == "change"]
+    assert (code, bool(offline), taken_along(response)) == ("", True, set())
+
+
+@pytest.mark.parametrize("site", ["north", "south"])
+async def test_an_abort_starts_a_waiting_pin_only_at_a_site_that_has_started_the_release(site):
+    nightly = settings(shop={"rollout": CANARY | {"stage_time": "10m"}, **NIGHT})
+    label = {"sites": {site: {"variables": {"region": "us"}}}}
+    teams = await two_teams.Teams().open(source("1", "1", nightly))
+    await teams.change(source("2", "1", nightly))
+    await teams.open_windows("shop", servers=["north-a"])
+    pinned = (await teams.change(source("2", "1", nightly, settings(shop=label))))["version"][1]
+    assert (teams.versions("shop"), teams.versions("shop", 2)) == ("2 1", "eu eu")
+    response = (await teams.steer("abort", application="shop", revision=pinned - 1))[1]
+    await teams.run(10)
+    is_pilot = site == "north"
+    assert taken_along(response) == ({pinned} if is_pilot else set())
+    assert (teams.versions("shop"), teams.versions("shop", 2)) == ("1 1", "us eu" if is_pilot else "eu eu")
