@@ -21,9 +21,13 @@ _SECTIONS = {
 
 def without_internal_labels(stored: diff.Difference) -> diff.Difference:
     """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting,
-    and a rename becomes one change.
+    and a rename becomes one change. The compiler chooses the `schema` of a stored document by the features that it uses,
+    so that setting is left out beside another change.
     """
     stored = renames.merge_renames(stored)
+    others = tuple(change for change in stored.settings if change.path != "schema")
+    if others != stored.settings and (others or stored.roles or stored.templates or stored.idle):
+        stored = msgspec.structs.replace(stored, settings=others)
     sites, servers = _items(stored.sites), _items(stored.servers)
     if (sites, servers) == (stored.sites, stored.servers):
         return stored
