@@ -99,6 +99,10 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
     """The window for which the server was waiting before the change."""
     new_site: names.SiteName | None = None
     """The site of the server in the document that it starts, or None if that document does not place the server."""
+    old_document: model.Document | None = None
+    """The document that the server leaves, or None for the active one."""
+    new_document: model.Document | None = None
+    """The document that the server starts, or None for the active one."""
 
     @property
     def site(self) -> names.SiteName:
@@ -417,9 +421,18 @@ class RestartPredictor:
                 else one
                 for one in programs
             )
-        site = topology.site_by_server(self._revisions.document(wanted)).get(server.name)
+        old, new = self._revisions.document(server.runs), self._revisions.document(wanted)
+        site = topology.site_by_server(new).get(server.name)
         return Restart(
-            server, programs, timing, cause, *target.conditions(server, wanted), is_changed, new_site=site
+            server,
+            programs,
+            timing,
+            cause,
+            *target.conditions(server, wanted),
+            is_changed,
+            new_site=site,
+            old_document=old,
+            new_document=new,
         )
 
     def _gets_target_before_start(self, server: Server, earlier: Timing, target: TargetInterpreter) -> bool:
@@ -496,6 +509,7 @@ def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Resta
                 *step.activation.conditions(current, wanted),
                 step.is_own,
                 new_site=site,
+                new_document=step.document,
             )
 
 

@@ -1,7 +1,7 @@
 """Finds out what `keep` really achieves for the restarts of a forecast. The module is pure.
 
 A server switches to a revision as a whole, so a replica stays up only if it runs on another server, if the change leaves
-it alone, or if it is a numbered copy with a worker process of its own.
+it alone, or if it is a numbered copy that keeps a worker process of its own and needs no port of another copy.
 """
 
 import collections
@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from coordinator import features, names
 from coordinator.apitypes import forecast
-from coordinator.config import expansion, replica_sets
+from coordinator.config import expansion, references, replica_sets
 from coordinator.mic.restarts import projection
 
 _JOB = "job"
@@ -47,6 +47,7 @@ class TurnTaking:
         """
         stopping = {(one.server.name, role) for one in restarts for role in one.stopped}
         turns, interrupted = list[bool](), set[str]()
+        with_copies: dict[tuple[str, str, str], bool] = {}
         for restart in restarts:
             keep_per = self._keep_per if restart.owed is None else restart.owed.keep_per
             for program in restart.programs:
@@ -61,7 +62,10 @@ class TurnTaking:
                 name = self._set_of(role, is_stage=restart.owed is None)
                 sites = self._replicas[name]
                 is_elsewhere = len(sites) > 1 and keep_per != replica_sets.SITE
-                is_covered = self._takes_turns_with_copies(role, restart, sites[role.site]) or any(
+                key = restart.server.name, name, replica_sets.copy_stem(role)
+                if key not in with_copies:
+                    with_copies[key] = self._takes_turns_with_copies(role, restart, sites[role.site])
+                is_covered = with_copies[key] or any(
                     (other.server, other.name) not in stopping
                     or (
                         other.server != restart.server.name
@@ -77,6 +81,28 @@ class TurnTaking:
     def _takes_turns_with_copies(
         self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]
     ) -> bool:
-        copies = replica_sets.copies_on_server(role, replicas)
-        separate = sum(not replica_sets.shares_worker(self._expanded, one) for one in copies)
-        return separate > 1 and restart.server.protocol >= features.COPY_TURNS.since
+        """Predict what `servershell.workers.copy_turns` decides."""
+        copies = [one.name for one in replica_sets.copies_on_server(role, replicas)]
+        if len(copies) <= 1 or restart.server.protocol < features.COPY_TURNS.since:
+            return False
+        before, after = (
+            _ports_of_separate_copies(self._expanded if one is None else expansion.expand(one), copies)
+            for one in (restart.old_document, restart.new_document)
+        )
+        staying = before.keys() & after.keys()
+        held = {before[name] for name in staying} - {None}
+        return len(staying) > 1 and all(
+            after[name] == before[name] or after[name] not in held for name in staying
+        )
+
+
+def _ports_of_separate_copies(
+    expanded: expansion.Expanded, copies: Sequence[names.RoleName]
+) -> dict[names.RoleName, tuple[object, int] | None]:
+    """Return the address and the port of each copy that has a worker process of its own in a document."""
+    roles = (one for name in copies if (one := expanded.roles.get(name)) is not None and one.running)
+    return {
+        one.name: (one.address, port) if (port := references.port(one.type, one.params)) else None
+        for one in roles
+        if not replica_sets.shares_worker(expanded, one)
+    }
