@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import findings
+from coordinator.config import findings, maintenance_windows, model, rollout_settings
 from coordinator.config.changes import application_changes, diff, transition
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
@@ -169,7 +169,7 @@ def joint_warnings(
     """
     names = change.applications or tracks.application_names(ctx.root.state)
     if len(names) > 1 and any(one.action is not diff.RoleAction.START for one in planned.difference.roles):
-        cause = "they share a value, a port or a placement that changes"
+        cause = "they share a value, a port, a placement or a rollout setting that changes"
         if not change.applications:
             cause = "a migration, --confirm, --prepare and an adoption concern the whole system"
         yield transition.RuleWarning(
@@ -446,6 +446,9 @@ async def _split_into_independent_groups(
         others = (other for other in valid.values() if other is not one and not other.only_adds)
         if not one.only_adds and any(not one.applications.isdisjoint(other.applications) for other in others):
             bound.add(name)
+    for name, one in valid.items():
+        if name != _SHARED and _takes_edited_settings(whole.document.document, one):
+            bound |= {name, _SHARED} & whole.sections
     groups = [one for name, one in valid.items() if name not in bound]
     idle = whole.sections - bound - valid.keys()  # their edits change nothing, so any release can carry them
     if idle and not bound and groups:
@@ -459,6 +462,26 @@ async def _split_into_independent_groups(
             return [whole]
         groups.append(joint)
     return sorted(groups, key=lambda one: (_SHARED not in one.sections, sorted(one.applications)))
+
+
+def _takes_edited_settings(new: model.Document, group: _SectionGroup) -> bool:
+    """Return whether a release would follow a window, a time zone or a `rollout` section that the change edits in the
+    shared part. Each release is planned against the active document, so a separate one would show the former settings.
+    """
+    alone = group.document.document
+    sites = {place.site for one in group.difference.roles for place in (one.old, one.new) if place}
+
+    def settings_in(document: model.Document, name: str) -> tuple[object, ...]:
+        own = document.applications.get(name)
+        return msgspec.structs.replace(rollout_settings.of_application(document, name), window=""), {
+            site: (window, rollout_settings.zone_name(document, site))
+            for site in sites & new.sites.keys()
+            if (window := (own and own.window) or maintenance_windows.of_site(document, site))
+        }
+
+    return bool(sites) and any(
+        settings_in(alone, name) != settings_in(new, name) for name in group.applications
+    )
 
 
 async def _part(
