@@ -64,7 +64,7 @@ async def _warnings(
     roles = renames.merge_renames(difference).roles if found and difference else ()
     renamed, result = set(map(renames.former_name, roles)), []
     lost = ctx.state.document.templates.keys() - document.document.templates.keys()
-    omitted = lost & await _declared_templates(document.texts) if found and lost else set()
+    omitted = lost & await declared_templates(document.texts) if found and lost else set()
     for number, places in sorted(found.items(), reverse=True):
         parent = request_rollout.previous_revision(ctx, number)
         before, after = await ctx.body(parent), await ctx.body(number)
@@ -85,7 +85,8 @@ async def _warnings(
     return tuple(result)
 
 
-async def _declared_templates(texts: kept_source.Texts) -> frozenset[str]:
+async def declared_templates(texts: kept_source.Texts) -> frozenset[str]:
+    """Return the role templates of a source, including those that the compiler omits."""
     files = [(file.name, file.text) for file in texts] if kept_source.is_source(texts) else []
     return (
         await anyio.to_thread.run_sync(application_sections.declared_templates, files)
@@ -97,7 +98,7 @@ async def _declared_templates(texts: kept_source.Texts) -> frozenset[str]:
 async def _adds_template(ctx: context.RequestContext, parent: int, number: int, templates: set[str]) -> bool:
     """Return whether the source of a revision has one of these templates, and the source of its parent does not."""
     old, new = [await kept_source.files_of_revision(ctx, one) for one in (parent, number)]
-    added = await _declared_templates(new) - await _declared_templates(old)
+    added = await declared_templates(new) - await declared_templates(old)
     return kept_source.is_source(old) and not added.isdisjoint(templates)
 
 

@@ -9,10 +9,12 @@ import msgspec
 from coordinator.apitypes import base, forecast_text
 from coordinator.apitypes import forecast as forecast_types
 from coordinator.config import expansion, model, topology
-from coordinator.config.changes import diff, rendering, transition
+from coordinator.config.changes import diff, rendering, transition, zero_counts
 from coordinator.mic.config import (
     document_source,
+    kept_source,
     secret_pins,
+    undone,
 )
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
@@ -188,6 +190,17 @@ def plan_text(proposal: request.Proposal, difference: str) -> str:
     return SOURCE_ONLY if proposal.stores_only_source else difference
 
 
+async def plan_for_display(
+    ctx: context.RequestContext, plan: transition.Plan, document: document_source.Prepared
+) -> transition.Plan:
+    """Return the plan of a change to `document` in the terms of its source; see `zero_counts`."""
+    if not zero_counts.has_candidates(plan.difference):
+        return plan
+    active = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
+    old, new = [await undone.declared_templates(texts) for texts in (active, document.texts)]
+    return msgspec.structs.replace(plan, difference=zero_counts.for_display(plan.difference, old, new))
+
+
 async def response_with_plan(
     ctx: context.RequestContext, proposal: request.Proposal, built: BuiltChange
 ) -> base.Applied:
@@ -200,7 +213,7 @@ async def response_with_plan(
         page = await planning.run_in_thread_if_large(
             planning.larger_document(ctx, document),
             rendering.render_plan_with_omissions,
-            proposal.plan,
+            await plan_for_display(ctx, proposal.plan, document),
             uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
         )
     return msgspec.structs.replace(

@@ -354,6 +354,7 @@ async def _plan_releases(
     whole = await planning.plan(
         ctx, await routing.document_with_all_releases(ctx, caller, change, document), caller.entry
     )
+    whole = await starting.plan_for_display(ctx, whole, document)
     content = await planning.run_in_thread_if_large(
         planning.larger_document(ctx, document), excerpt.plan, whole, full=arguments.full
     )
@@ -391,7 +392,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
     content = await planning.run_in_thread_if_large(
         planning.larger_document(ctx, document),
         excerpt.plan,
-        change_plan,
+        await starting.plan_for_display(ctx, change_plan, proposal.document),
         full=arguments.full,
         uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
     )

@@ -12,7 +12,7 @@ from coordinator.cli import session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import applications, equivalence, expansion, identities, model, reading
-from coordinator.config.changes import excerpt, rendering, transition
+from coordinator.config.changes import excerpt, rendering, transition, zero_counts
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.reading import application_sections
@@ -58,6 +58,11 @@ def show(
     )
     if migration is not None and migration.refusals:
         change_plan, migration = offline.update_refusals(change_plan, migration), None
+    if zero_counts.has_candidates(change_plan.difference):
+        difference = zero_counts.for_display(
+            change_plan.difference, *map(_declared_templates, (origin, target))
+        )
+        change_plan = msgspec.structs.replace(change_plan, difference=difference)
     data = excerpt.encode_plan_json(change_plan, rendering.UNBOUNDED)
     if migration is not None:
         listed = listed_steps.to_api_steps(migration, full=True)
@@ -75,6 +80,11 @@ def show(
     if migration is not None:
         shown.message(offline.SUPPOSED)
     return change_plan.verdict if migration is None else STEPS
+
+
+def _declared_templates(read: reading.Reading) -> frozenset[str]:
+    is_source = equivalence.is_source(read.texts.values())
+    return application_sections.declared_templates(list(read.texts.items())) if is_source else frozenset()
 
 
 def _check_with_section(

@@ -161,6 +161,15 @@ def test_an_offline_plan_takes_only_the_section_of_the_application(cli, tmp_path
     assert cli.run("plan", str(new), "--offline", str(old), "--app", "sings").exit == 64
 
 
+def test_an_offline_plan_shows_a_count_of_zero_as_a_count(cli, tmp_path):
+    for count in (2, 0):
+        change = f"site_templates: {{branch: {{roles: {{signs: {{count: {count}}}}}}}}}"
+        (tmp_path / f"{count}.json").write_text(json.dumps(application_documents.data(change)))
+    page = cli.run("plan", str(tmp_path / "0.json"), "--offline", str(tmp_path / "2.json")).out
+    assert "count 2 -> 0" in page
+    assert "template" not in page
+
+
 @pytest.mark.parametrize("application", ["signs", "default"])
 def test_an_offline_plan_reports_an_error_at_its_line_in_the_teams_file(cli, tmp_path, application):
     old, new = tmp_path / "old.json", tmp_path / "team.yaml"
