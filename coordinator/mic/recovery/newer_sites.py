@@ -19,7 +19,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.holds import verbs as hold_verbs
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import submit
-from coordinator.mic.rollout.actions import recovered_pause, transaction
+from coordinator.mic.rollout.actions import engine, recovered_pause, transaction
 from coordinator.mic.rollout.planning import windows
 from coordinator.mic.rollout.rules import policy, recovered_limits
 from coordinator.mic.rollout.tracks import request
@@ -118,9 +118,15 @@ async def adopt(
 async def submit_adoption(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
-    """Submit an adoption. A change that can never wait for a window starts immediately, because there is no `--now`."""
+    """Submit an adoption. A change that can never wait for a window starts immediately, because there is no `--now`.
+    If applications must switch together, the adoption gets one of their windows.
+    """
     try:
-        return await submit.submit(ctx, caller, change)
+        try:
+            return await submit.submit(ctx, caller, change)
+        except windows.SeparateWindowsError as error:
+            in_one = msgspec.structs.replace(change.options, window=error.window)
+        return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=in_one))
     except windows.CannotWaitError:
         at_once = msgspec.structs.replace(change.options, window="", at_once=True)
     return await submit.submit(ctx, caller, msgspec.structs.replace(change, options=at_once))
@@ -138,6 +144,8 @@ async def overwrite(
         if not arguments.dry_run:
             txn = transaction.Transaction(ctx, caller)
             txn.unprotect_newer_sites(newest.content)
+            lost = await _document(ctx, newest)
+            await engine.align_returning_calls(txn, None if lost is None else lost.document)
             txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
             await txn.commit()
     return backups.Overwritten(ctx.state.version, sites)

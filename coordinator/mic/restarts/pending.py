@@ -19,6 +19,7 @@ from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 
 _ORDER = tuple[int, int]
+_SUSPENDED = "held "
 _FIX = 0  # the first of the parts into which `compact_changes` divides a server's changes
 
 
@@ -144,6 +145,26 @@ def with_conditions(owed: PendingChange, **changes: object) -> PendingChange:
     """Return a copy of an entry with some of its conditions replaced."""
     conditions = msgspec.structs.replace(owed.change.conditions, **changes)
     return PendingChange(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
+
+
+def with_suspended_urgency(owed: PendingChange) -> PendingChange:
+    """Return an urgent entry in a form that obeys a hold. A server agent treats an unknown kind as an immediate change."""
+    return with_conditions(owed, kind=_SUSPENDED + owed.change.conditions.kind)
+
+
+def is_suspended(conditions: objects.RestartConditions) -> bool:
+    """Return whether these conditions come from `with_suspended_urgency`."""
+    return conditions.kind.startswith(_SUSPENDED)
+
+
+def with_restored_urgency(changes: Iterable[PendingChange]) -> tuple[PendingChange, ...]:
+    """Undo `with_suspended_urgency` for all entries."""
+    return tuple(
+        with_conditions(owed, kind=owed.change.conditions.kind.removeprefix(_SUSPENDED))
+        if is_suspended(owed.change.conditions)
+        else owed
+        for owed in changes
+    )
 
 
 # --- what one server owes ---------------------------------------------------------------------------------------------
@@ -337,6 +358,7 @@ def compact_changes(changes: Sequence[PendingChange]) -> tuple[PendingChange, ..
     If that leaves too many entries, those with equal conditions are merged under the highest of their revisions. A
     server that has started its own change without reporting it then applies the same conditions to its next restart.
     """
+    changes = with_restored_urgency(changes)  # the commit suspends it again
     applications = sorted({owed.change.application for owed in changes})
     return tuple(
         owed

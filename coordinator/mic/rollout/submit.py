@@ -26,7 +26,7 @@ from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
-from coordinator.mic.rollout.planning import conditions, guards, shared_windows, team_limits
+from coordinator.mic.rollout.planning import conditions, guards, shared_holds, shared_windows, team_limits
 from coordinator.mic.rollout.reports import combined_responses, forecast
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
@@ -207,11 +207,15 @@ async def _start_releases(
 async def _check_shared_windows(
     ctx: context.RequestContext, caller: context.Caller, parts: Sequence[routing.ReleasePart]
 ) -> None:
-    if calls := await team_limits.unprotected_calls(ctx, caller, await shared_windows.waiting_calls(ctx)):
+    calls = await team_limits.unprotected_calls(ctx, caller, await shared_windows.waiting_calls(ctx))
+    held = await shared_holds.held_calls(ctx)
+    if caller.team is not None:  # a team's change waits on the servers that a joint release holds
+        held = [one for one in held if one.halted_alone or not one.is_halted_jointly]
+    if calls or held:
         releases = [
             (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
         ]
-        shared_windows.check(ctx, calls, releases)
+        shared_windows.check(ctx, calls, held, releases)
 
 
 async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Applied:

@@ -12,7 +12,7 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
-from coordinator.mic.rollout.planning import observation, owed_releases, returns
+from coordinator.mic.rollout.planning import observation, owed_releases, returns, shared_holds
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
@@ -39,6 +39,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     if write_back.target_lacks_application(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
+    await _end_shared_holds(ctx)
     delays = [await _update_earlier_revisions(ctx)]
     views = tracks.busy_contexts(ctx)
     for own in views:
@@ -50,6 +51,18 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
             _LOG.warning("rollout delayed", reason=problem.message)
             delays.append(TURNS_POLL_S)
     return min((delay for delay in delays if delay is not None), default=None)
+
+
+async def _end_shared_holds(ctx: context.RequestContext) -> None:
+    """Stop holding the other side of a call once a server has reported that it no longer needs that."""
+    if ctx.state.content.target is None or not shared_holds.derived_holds(write_back.target_of(ctx.state)):
+        return
+    async with ctx.write_lock:
+        txn, current = transaction.Transaction(ctx, None), write_back.target_of(ctx.state)
+        txn.sign_new_target()  # the commit derives the holds again
+        needed = (await txn.for_whole_system()).target
+        if ctx.settled and shared_holds.derived_holds(needed) != shared_holds.derived_holds(current):
+            await txn.commit()
 
 
 async def _update_earlier_revisions(ctx: context.RequestContext) -> float | None:

@@ -171,6 +171,18 @@ async def protect_due_references(txn: transaction.Transaction) -> None:
         )
 
 
+async def align_returning_calls(txn: transaction.Transaction, lost: model.Document | None) -> None:
+    """Let both sides of a call return from a `lost` document in one window; see `shared_windows`."""
+    ctx, needed = txn.ctx, await shared_windows.windows_after_overwrite(txn.ctx, lost)
+    for (name, window), servers in sorted(needed.items()):
+        change = objects.PendingChange(
+            txn.state.version.revision, objects.RestartConditions(window), application=name
+        )
+        _add_pending(
+            txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers)
+        )
+
+
 def _canary_may_run_revision(
     ctx: context.RequestContext, canary: names.ServerId, revision: int, record: Record
 ) -> bool:

@@ -25,6 +25,7 @@ from coordinator.mic.rollout.planning import (
     platform_waits,
     restart_queue,
     returns,
+    shared_holds,
     strategy,
     team_limits,
 )
@@ -520,6 +521,7 @@ class Transaction:
             await self._prepare_shared_revision(
                 await composition.combined_staged_document(view, own, self.secrets)
             )
+        self.state = await shared_holds.hold_both_sides(self.ctx, self.state)
 
     async def _prepare_shared_revision(self, document: document_source.Prepared) -> None:
         """Prepare the revision that carries all staged releases, and let each of them continue with it."""

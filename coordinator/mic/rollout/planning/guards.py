@@ -20,7 +20,7 @@ from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import windows
+from coordinator.mic.rollout.planning import shared_windows, windows
 from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.state import rollout_record
 from coordinator.support import wording
@@ -389,6 +389,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_check_revertible),
     Guard(windows.check_can_wait),
     Guard(windows.check_references),
+    Guard(shared_windows.check_new_values),
     Guard(windows.check_system_wide),
     Guard(windows.check_urgent),
     Guard(_check_coordinator_address, in_plan="address"),

@@ -1,189 +1,235 @@
 """Keeps two applications in one window while a new address or port, which one of them calls, is still waiting.
 
 `windows.check_references` gives such a change one window. Each application keeps its own list of pending changes,
-though, so a later change of only one of them could give that application another window, or none. Such a change is
-rejected. If the new value waits for no window, it becomes an urgent fix instead, which no later release postpones.
+though, so an earlier or a later change of only one of them could give that application another window, or none. The
+later of the two changes is rejected. If the new value waits for no window, it becomes an urgent fix instead, which no
+later release postpones.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications, expansion, maintenance_windows, model, references
-from coordinator.mic.config import plan
+from coordinator import errors, names
+from coordinator.config import expansion, maintenance_windows, model
 from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import conditions, windows
+from coordinator.mic.rollout.planning import application_calls, conditions, shared_holds, windows
+from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.propagation.protocol import objects, restarts
 
 _Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
-
-
-class WaitingRole(msgspec.Struct, frozen=True):
-    """A role whose application waits for a window on the role's server."""
-
-    placed: expansion.PlacedRole
-    application: str
-    running: int
-    """The revision that the application runs there."""
-    restart: pending.Restart
-    baseline: int
-    """The stored revision that stands for what the application runs there; see `_baseline_revision`."""
-
-
-class Call(msgspec.Struct, frozen=True):
-    """A reference to another application's role, whose new value both roles will start in the same window."""
-
-    caller: WaitingRole
-    callee: WaitingRole
-    reference: str
-    value: str
-
-
-class _References:
-    """Reads the values of references from stored revisions, and expands each revision once."""
-
-    def __init__(self, ctx: context.RequestContext) -> None:
-        self._ctx = ctx
-        self._loaded: dict[int, expansion.Expanded | None] = {ctx.state.version.revision: ctx.state.expanded}
-
-    async def value_in(self, revision: int, role: names.RoleName, reference: str) -> str | None:
-        if revision not in self._loaded:
-            document = await self._ctx.document(revision)
-            self._loaded[revision] = (
-                None
-                if document is None
-                else await plan.run_in_thread_if_large(self._ctx.state, expansion.expand, document)
-            )
-        return _value(self._loaded[revision], role, reference)
+_Releases = Sequence[tuple[context.RequestContext, request.Proposal]]
+_Side = application_calls.Side
+Call = application_calls.Call
+_CONTINUE = "resume, retry or abort that release first; `tiercast rollout` lists it"
 
 
 async def servers_due_to_switch(ctx: context.RequestContext) -> dict[str, set[names.ServerName]]:
-    """For each application of a view, return the servers that have yet to start their side of a new address or port
-    between applications, although neither a window nor a pause delays them. Such a server is usually offline.
+    """For each application of a view, return the servers that may have yet to start their side of a new address or port
+    between applications, although no window delays them. Such a server is usually offline.
     """
     result: dict[str, set[names.ServerName]] = {}
-    servers = {entry.name: server for server, entry in ctx.convergence.targets.items() if ctx.applications}
-    stored = _References(ctx)
-    for role, reference, called in _references_between_applications(ctx.state.expanded) if servers else ():
-        for side in (role, called):
-            application = applications.of_role(ctx.state.document, side.name)
-            if application not in ctx.applications or side.server is None or side.server not in servers:
-                continue
-            own, server = tracks.context_for_track(ctx, application), servers[side.server]
-            running = pending.running_revision(own, server)
-            if 0 < running < own.state.last_change.revision and _needs_protection(own, server):
-                value = await stored.value_in(running, role.name, reference)
-                if value not in {None, role.references[reference]}:
-                    result.setdefault(application, set()).add(side.server)
+    held = {_key(one.call) for one in await shared_holds.held_calls(ctx) if one.is_halted_jointly}
+    for call in application_calls.in_state(ctx, ctx.state):
+        for side in (one for one in call.sides if one.application in ctx.applications):
+            would_pass_hold = (
+                tracks.held_by_other_track(side.ctx).halts(side.server) and _key(call) not in held
+            )
+            if (
+                not would_pass_hold
+                and side.running < side.ctx.state.last_change.revision
+                and _needs_protection(side)
+                and (
+                    application_calls.runs_unknown_revision(side)
+                    or await application_calls.may_lack_value(call, side)
+                )
+            ):
+                result.setdefault(side.application, set()).add(side.name)
     return result
 
 
-def _needs_protection(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """Return whether a server's next restart is neither delayed nor urgent already."""
-    if (restart := pending.restart_of(ctx, server)) is None:
+def _key(call: Call) -> tuple[names.RoleName, str]:
+    return call.caller.placed.name, call.reference
+
+
+def _needs_protection(side: _Side) -> bool:
+    """Return whether a side's next restart is neither urgent nor delayed by its own application."""
+    if side.ctx.convergence.keeps_newer_revision(side.server):
+        return False  # see `windows_after_overwrite`
+    if (restart := pending.restart_of(side.ctx, side.server)) is None:
         return True
-    owed, settings = restart.conditions, write_back.target_of(ctx.state).restart_policy
-    holds = (tracks.held_by_other_track(ctx), (settings or objects.RestartPolicy("")).hold)
-    return not (owed.period or restarts.overrides_halt(owed) or any(one.halts(server) for one in holds))
+    owed = restart.conditions
+    return not (
+        owed.period or restarts.overrides_halt(owed) or pending.is_suspended(owed) or _is_halted(side)
+    )
+
+
+def _is_halted(side: _Side) -> bool:
+    """Return whether a paused or stopped release of only its own application holds a side."""
+    settings = write_back.target_of(side.ctx.state).restart_policy or objects.RestartPolicy("")
+    return settings.hold.halts(side.server) and pending.restart_of(side.ctx, side.server) is not None
+
+
+def _awaited_window(side: _Side) -> str:
+    """Return the text of the window for which a side's next restart waits, or an empty string."""
+    restart = pending.restart_of(side.ctx, side.server)
+    return "" if restart is None or restart.fix else restart.conditions.period
 
 
 async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
-    """Return the references between applications whose new value is still waiting on both sides."""
-    if not (ctx.state.document.applications and pending.has_pending_restarts(ctx)):
+    """Return the references between applications whose new value is still waiting for one window on both sides."""
+    if not pending.has_pending_restarts(ctx):
         return []
-    servers = {entry.name: server for server, entry in ctx.convergence.targets.items()}
-    value_in = _References(ctx).value_in
-
-    def waiting(placed: expansion.PlacedRole) -> WaitingRole | None:
-        application = applications.of_role(ctx.state.document, placed.name)
-        own, server = tracks.context_for_track(ctx, application), placed.server and servers.get(placed.server)
-        if (
-            not server
-            or (restart := pending.restart_of(own, server)) is None
-            or not restart.conditions.period
-        ):
-            return None
-        running = pending.running_revision(own, server)
-        return WaitingRole(placed, application, running, restart, _baseline_revision(own, server))
-
     calls = []
-    for role, reference, called in _references_between_applications(ctx.state.expanded):
-        caller, callee = waiting(role), waiting(called)
-        if caller and callee and caller.restart.conditions.period == callee.restart.conditions.period:
-            value = await value_in(caller.restart.revision, role.name, reference)
-            running = {await value_in(one.baseline, role.name, reference) for one in (caller, callee)}
-            if value is not None and running.isdisjoint({None, value}):
-                calls.append(Call(caller, callee, reference, value))
+    for active in application_calls.in_state(ctx, ctx.state):
+        first, second = (pending.restart_of(side.ctx, side.server) for side in active.sides)
+        if first and second and first.conditions.period == second.conditions.period != "":
+            value = await application_calls.value_in_revision(active, first.revision)
+            call = msgspec.structs.replace(active, value=value or "")
+            if value is not None and await application_calls.is_unstarted(call):
+                calls.append(call)
     return calls
 
 
-def _baseline_revision(ctx: context.RequestContext, server: names.ServerId) -> int:
-    """Return the revision that a server last reported, even before a restore. If that revision is lost or pruned, return
-    the oldest stored one that became active after it, because the server has started none of the later changes.
+async def windows_after_overwrite(
+    ctx: context.RequestContext, lost: model.Document | None
+) -> dict[tuple[str, str], set[names.ServerName]]:
+    """Return the servers that need a window, by application and window, so that both sides of a call return together from
+    the `lost` document. That document is None if it has not arrived.
     """
-    version = pending.last_version(ctx, server)
-    if version is None:
-        return 0
-    if version.revision in ctx.state.records:
-        return version.revision
-    revision = ctx.state.version.revision
-    while (parent := history.previous_revision(ctx, revision)) > version.revision:
-        revision = parent
-    return revision
+    result: dict[tuple[str, str], set[names.ServerName]] = {}
+    expanded = None if lost is None else expansion.expand(lost)
+    for call in application_calls.in_state(ctx, ctx.state):
+        is_changed = expanded is None or call.value_in(expanded) not in {None, call.value}
+        if is_changed and all(map(application_calls.runs_unknown_revision, call.sides)):
+            window = _awaited_window(call.callee) or _awaited_window(call.caller)
+            for side in (one for one in call.sides if _awaited_window(one) != window):
+                result.setdefault((side.application, window), set()).add(side.name)
+    return result
 
 
-def _references_between_applications(
-    active: expansion.Expanded,
-) -> Iterator[tuple[expansion.PlacedRole, str, expansion.PlacedRole]]:
-    for placed in active.roles.values():
-        for reference in placed.references if placed.running else ():
-            called = active.roles.get(references.role_of(reference))
-            if called is not None and len(applications.owners(active.document, placed.name, called.name)) > 1:
-                yield placed, reference, called
+class _Outcome:
+    """The pending changes of all applications, once some releases have become active."""
 
+    def __init__(self, ctx: context.RequestContext, releases: _Releases) -> None:
+        self._active, self._revision = ctx.state.document, max(ctx.state.records) + 1
+        self._changes = {
+            name: _changes_by_server(tracks.context_for_track(ctx, name), None, self._revision)
+            for name in tracks.application_names(ctx.state)
+        }
+        for own, proposal in releases:
+            self._changes |= dict.fromkeys(
+                own.applications, _changes_by_server(own, proposal, self._revision)
+            )
+        self._documents = [
+            one.document for _, proposal in releases for one in (proposal.document, proposal.staged) if one
+        ]
+        self._expanded = [expansion.expand(one) for one in self._documents]
 
-def _value(expanded: expansion.Expanded | None, role: names.RoleName, reference: str) -> str | None:
-    placed = None if expanded is None else expanded.roles.get(role)
-    return None if placed is None else placed.references.get(reference)
+    def replaces_value(self, call: Call) -> bool:
+        """Return whether the releases give a call another value, which makes them a joint release themselves."""
+        return all(call.value_in(one) != call.value for one in self._expanded)
+
+    def _owed(self, side: _Side) -> list[objects.PendingChange]:
+        return [
+            one
+            for one in self._changes[side.application].get(side.name, ())
+            if one.application in {"", side.application}
+            and restarts.applies_to_switch(one, side.running, self._revision)
+        ]
+
+    def hurries(self, side: _Side) -> bool:
+        """Return whether the releases give a side an urgent restart."""
+        own = (one for one in self._owed(side) if one.revision == self._revision)
+        return any(restarts.overrides_halt(one.conditions) for one in own)
+
+    def window_of(self, side: _Side) -> tuple[str, str]:
+        """Return the `period` for which a side will wait, and the text of that window."""
+        assert side.placed.site is not None
+        site = side.placed.site
+        if (owed := restarts.combine_conditions(one.conditions for one in self._owed(side))) is None:
+            return "", ""
+        unedited = maintenance_windows.of_site(self._active, site)
+        edited = (
+            one
+            for one in self._documents
+            if site in one.sites and maintenance_windows.of_site(one, site) != unedited
+        )
+        return owed.period, restarts.maintenance_window_text(owed, site, *edited, self._active)
+
+    def separates(self, call: Call) -> bool:
+        """Return whether the two sides of a call will wait for different windows."""
+        (first, own_text), (second, other_text) = map(self.window_of, call.sides)
+        return first != second and own_text != other_text
 
 
 def check(
     ctx: context.RequestContext,
     calls: Sequence[Call],
-    releases: Sequence[tuple[context.RequestContext, request.Proposal]],
+    held: Sequence[shared_holds.HeldCall],
+    releases: _Releases,
 ) -> None:
-    """Reject a change whose releases, taken together, would leave the two sides of a call in different windows."""
+    """Reject a change whose releases, taken together, would start the two sides of a waiting or a `held` call at
+    different times.
+    """
     if any(proposal.migration_steps for _, proposal in releases):
         return  # every application starts a step before the next one begins
-    active, revision = ctx.state.document, max(ctx.state.records) + 1
-    changes = {
-        name: _changes_by_server(tracks.context_for_track(ctx, name), None, revision)
-        for name in tracks.application_names(ctx.state)
-    }
-    for own, proposal in releases:
-        changes |= dict.fromkeys(own.applications, _changes_by_server(own, proposal, revision))
-    documents = [
-        one.document for _, proposal in releases for one in (proposal.document, proposal.staged) if one
-    ]
-    expanded = [expansion.expand(one) for one in documents]
+    outcome = _Outcome(ctx, releases)
     for call in calls:
-        caller, callee = call.caller, call.callee
-        if all(_value(one, caller.placed.name, call.reference) != call.value for one in expanded):
-            continue  # the change replaces the new value, so it is a joint release itself
-        (first, own_text), (second, other_text) = (
-            _window_after(one, changes[one.application], revision, active, documents)
-            for one in (caller, callee)
-        )
-        if first != second and own_text != other_text:
+        if not outcome.replaces_value(call) and outcome.separates(call):
             raise _separation_error(
                 call,
                 "start the waiting change first with `tiercast rollout resume --now`, "
-                f"or leave the windows as they are and pass --window '{caller.restart.conditions.period}'",
+                f"or leave the windows as they are and pass --window '{_common_window(call)}'",
             )
+    if any(proposal.request.kind in policy.UNDOS for _, proposal in releases):
+        return  # a hold delays an undo instead
+    for one in (one for one in held if not outcome.replaces_value(one.call)):
+        hurried = {side.application for side in one.call.sides if outcome.hurries(side)}
+        if (len(hurried) == 1 and hurried != one.halted_alone) or (
+            (one.halted_alone or not one.is_halted_jointly) and outcome.separates(one.call)
+        ):
+            raise errors.RefusedError(
+                f"{_describe(one.call)} wait for a paused or stopped release to switch to a new address or port "
+                "together, and this change would separate them",
+                hint=_CONTINUE,
+            )
+
+
+def check_new_values(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a new address or port between applications, if an earlier release would delay only one of its sides."""
+    if len(ctx.applications) <= 1 or proposal.migration_steps or not pending.has_pending_restarts(ctx):
+        return
+    changed = {
+        (caller.name, callee.name)
+        for caller, callee in windows.changed_references(ctx.state.expanded, proposal.plan.difference)
+    }
+    if not changed or proposal.policy.kind or proposal.request.prepare_only:
+        return
+    outcome = _Outcome(ctx, [(ctx, proposal)])
+    for call in application_calls.in_state(ctx, ctx.state):
+        if (call.caller.placed.name, call.callee.placed.name) not in changed:
+            continue
+        subject = f"{_describe(call)} must switch together to a new address or port"
+        window = next(filter(None, (_inherited_window(one, proposal, outcome) for one in call.sides)), "")
+        if window and outcome.separates(call):
+            raise windows.SeparateWindowsError(
+                f"{subject}, but an earlier change makes one of them wait for the window {window}", window
+            )
+        is_exempt = proposal.request.options.replace or proposal.request.kind is not policy.Kind.APPLY
+        if not is_exempt and sum(map(_is_halted, call.sides)) == 1:
+            raise errors.RefusedError(
+                f"{subject}, but a paused or stopped release holds one of them", hint=_CONTINUE
+            )
+
+
+def _inherited_window(side: _Side, proposal: request.Proposal, outcome: _Outcome) -> str:
+    """Return the window of an earlier change for which a side will wait, because the proposal has none for it."""
+    assert side.placed.site is not None
+    own = conditions.window_of(side.ctx, proposal.policy, proposal.document.document, side.placed.site)
+    return "" if own else outcome.window_of(side)[1]
 
 
 async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> None:
@@ -193,11 +239,20 @@ async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> 
             raise _separation_error(call, "to start both applications, omit --app and --revision")
 
 
+def _common_window(call: Call) -> str:
+    restart = pending.restart_of(call.caller.ctx, call.caller.server)
+    assert restart is not None
+    return restart.conditions.period
+
+
+def _describe(call: Call) -> str:
+    caller, callee = call.sides
+    return f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application}"
+
+
 def _separation_error(call: Call, hint: str) -> windows.CannotWaitError:
-    caller, callee = call.caller, call.callee
     return windows.CannotWaitError(
-        f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application} "
-        f"wait for the window {caller.restart.conditions.period} to switch to a new address or port together, "
+        f"{_describe(call)} wait for the window {_common_window(call)} to switch to a new address or port together, "
         "and this change would separate them",
         hint=hint,
     )
@@ -220,29 +275,3 @@ def _changes_by_server(
     return {
         server: owed for server, owed in pending.by_server(target, document).items() if server not in hurried
     }
-
-
-def _window_after(
-    role: WaitingRole,
-    changes: _Changes,
-    revision: int,
-    active: model.Document,
-    documents: Sequence[model.Document],
-) -> tuple[str, str]:
-    """Return the `period` for which a role will wait, and the text of that window."""
-    assert role.placed.server is not None
-    assert role.placed.site is not None
-    site = role.placed.site
-    owed = restarts.combine_conditions(
-        one.conditions
-        for one in changes.get(role.placed.server, ())
-        if one.application in {"", role.application}
-        and restarts.applies_to_switch(one, role.running, revision)
-    )
-    if owed is None:
-        return "", ""
-    unedited = maintenance_windows.of_site(active, site)
-    edited = (
-        one for one in documents if site in one.sites and maintenance_windows.of_site(one, site) != unedited
-    )
-    return owed.period, restarts.maintenance_window_text(owed, site, *edited, active)

@@ -35,6 +35,15 @@ class CannotWaitError(errors.RefusedError):
     """The servers of a change could not safely restart at different times."""
 
 
+class SeparateWindowsError(CannotWaitError):
+    """A caller and its callee would switch in different windows, unless the whole change waits for `window`."""
+
+    def __init__(self, message: str, window: str) -> None:
+        hint = f"pass --window '{window}' to give the whole change one window, or --now at a suitable time"
+        super().__init__(message, hint=hint)
+        self.window = window
+
+
 def application_window(ctx: context.RequestContext, document: model.Document) -> str:
     """Return the window that a document gives the one application of a view, or an empty string. An application that
     the document removes keeps its window.
@@ -136,17 +145,17 @@ def check_can_wait(ctx: context.RequestContext, proposal: request.Proposal) -> N
 
 def check_references(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change of an address or a port that another application uses, if the two have different windows."""
-    if not proposal.policy.from_document or len(proposal.applications) <= 1:
+    if not proposal.policy.from_document or len(proposal.applications) == 1:
         return
     active, document = ctx.state.document, proposal.document.document
     for caller, callee in changed_references(ctx.state.expanded, proposal.plan.difference):
         (first, own), (second, other) = (_window_of_role(active, document, one) for one in (caller, callee))
         has_own_window = any(_own_window(active, document, name) for name in (first, second))
         if first != second and has_own_window and own != other:
-            raise CannotWaitError(
+            raise SeparateWindowsError(
                 f"{CANNOT_WAIT}: {caller.name} of the application {first} must switch together with {callee.name} "
                 f"of {second}, whose address or port changes, but the two have different windows",
-                hint=f"pass --window '{other or own}' to give the whole change one window, or --now at a suitable time",
+                other or own,
             )
 
 

@@ -63,6 +63,11 @@ def adopt(world):
     world.request("rollback", ("recovery", "adopt", "--yes"), must=True)
 
 
+@registry.action(weight=0)
+def overwrite(world):
+    world.request("rollback", ("recovery", "overwrite", "--yes"), must=True)
+
+
 def repair_again(world):
     """The last abort may have undone an adoption or the replacement of a lost secret, which `status` then asks for again."""
     if world.notes.get("adopted") and world.tiercast("status", "-o", "json").json().get("newer_sites"):

@@ -1,0 +1,142 @@
+"""Finds the references between the roles of different applications, and whether a server has yet to switch to the
+current value of one. `shared_windows` and `shared_holds` keep the two sides of such a call together.
+"""
+
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import applications, expansion, references
+from coordinator.mic.config import plan
+from coordinator.mic.request import context, health, tracks
+from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending
+from coordinator.mic.state import membership
+from coordinator.mic.state import state as mic_state
+
+CACHED_DOCUMENTS = 16  # few servers lag behind, and most of them run the same revisions
+
+_Values = Mapping[names.RoleName, Mapping[str, str]]
+
+
+class Side(msgspec.Struct, frozen=True):
+    """The caller or the callee of a call."""
+
+    placed: expansion.PlacedRole
+    application: str
+    server: names.ServerId
+    ctx: context.RequestContext
+    """The view of the application."""
+
+    @property
+    def name(self) -> names.ServerName:
+        """The name of the server."""
+        return self.ctx.convergence.targets[self.server].name
+
+    @property
+    def running(self) -> int:
+        """The revision from which the server counts the changes that it owes."""
+        return pending.running_revision(self.ctx, self.server)
+
+
+class Call(msgspec.Struct, frozen=True):
+    """A reference to another application's role, with its value in one document."""
+
+    caller: Side
+    callee: Side
+    reference: str
+    value: str
+
+    @property
+    def sides(self) -> tuple[Side, Side]:
+        return self.caller, self.callee
+
+    def value_in(self, expanded: expansion.Expanded) -> str | None:
+        """Return the value of the reference in another document, or None if that document lacks the reference."""
+        placed = expanded.roles.get(self.caller.placed.name)
+        return None if placed is None else placed.references.get(self.reference)
+
+
+class _ValuesByDocument(dict[names.Digest, _Values]):
+    """Caches the values of the references in stored documents."""
+
+
+def in_state(ctx: context.RequestContext, state: mic_state.State) -> Iterator[Call]:
+    """Yield the calls in the active document of `state`."""
+    known, active = tracks.application_names(ctx.root.state), state.expanded
+    servers = {entry.name: server for server, entry in ctx.convergence.targets.items()} if known else {}
+
+    def side_of(placed: expansion.PlacedRole | None) -> Side | None:
+        if placed is None or placed.server is None or placed.server not in servers:
+            return None
+        if (name := applications.of_role(active.document, placed.name)) not in known:
+            return None
+        return Side(placed, name, servers[placed.server], tracks.context_for_track(ctx, name))
+
+    for placed in active.roles.values() if known else ():
+        for reference, value in placed.references.items() if placed.running else ():
+            caller, callee = side_of(placed), side_of(active.roles.get(references.role_of(reference)))
+            if caller and callee and caller.application != callee.application:
+                yield Call(caller, callee, reference, value)
+
+
+async def value_in_revision(call: Call, revision: int) -> str | None:
+    """Return the value of a call's reference in a revision, or None if the revision lacks it or is not stored."""
+    ctx = call.caller.ctx.root
+    cache, record = ctx.component(_ValuesByDocument), ctx.state.records.get(revision)
+    if record is None:
+        return None
+    if record.digest not in cache:
+        if (document := await ctx.document(revision)) is None:
+            return None
+        expanded = await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
+        if len(cache) >= CACHED_DOCUMENTS:
+            del cache[next(iter(cache))]
+        cache[record.digest] = {
+            name: one.references for name, one in expanded.roles.items() if one.references
+        }
+    return cache[record.digest].get(call.caller.placed.name, {}).get(call.reference)
+
+
+def _stored_revision(side: Side) -> int:
+    """Return a stored revision with the document that a side last reported, even before a restore, or 0."""
+    version, records = pending.last_version(side.ctx, side.server), side.ctx.state.records
+    if version is None:
+        return 0
+    if version.revision in records and records[version.revision].generation == version.generation:
+        return version.revision
+    ack = side.ctx.convergence.facts[side.server].ack
+    digest = ack.digest if ack is not None and ack.version == version else None
+    return next((number for number, record in records.items() if record.digest == digest), 0)
+
+
+def runs_unknown_revision(side: Side) -> bool:
+    """Return whether a side runs a revision that is lost or pruned, or that its server has not reported."""
+    ctx, server = side.ctx, side.server
+    if pending.last_version(ctx, server) is not None:
+        return not _stored_revision(side)
+    is_recovered = ctx.state.content.target is not None and ctx.state.content.target.content.recovered
+    return membership.is_enrolled(server) and bool(is_recovered or health.has_ever_connected(ctx, server))
+
+
+async def may_lack_value(call: Call, side: Side) -> bool:
+    """Return whether a side may still run with another value. A revision that is not stored counts as having the value
+    only if the stored revisions before and after it both have it.
+    """
+    ctx = side.ctx
+    if not runs_unknown_revision(side):
+        return await value_in_revision(call, _stored_revision(side)) not in {None, call.value}
+    if ctx.convergence.keeps_newer_revision(side.server):
+        return True
+    version, restart = pending.last_version(ctx, side.server), pending.restart_of(ctx, side.server)
+    running = version.revision if version else restart.changes[0] - 1 if restart else 0
+    stored = [one for one in ctx.state.records if not history.was_never_active(ctx, one)]
+    before = max((one for one in stored if one <= running), default=0)
+    after = min((one for one in stored if one > running), default=before)
+    return {await value_in_revision(call, one) for one in (before, after)} != {call.value}
+
+
+async def is_unstarted(call: Call) -> bool:
+    """Return whether both sides of a call may have yet to switch to its value."""
+    return await may_lack_value(call, call.caller) and await may_lack_value(call, call.callee)
