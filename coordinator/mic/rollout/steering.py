@@ -68,11 +68,9 @@ async def _tracks_to_steer(
     """
     default = selection.track_for_request(ctx, request.application, request.revision)
     if request.application and default.applications != {request.application}:
-        joint = default.state.latest_rollout.unfinished[-1]
-        raise errors.ConflictError(
-            f"{request.application} takes part in {guards.describe(joint)}, which is a joint release",
-            hint=f"to act on all its applications, use --revision {joint.first_version.revision} instead of --app",
-        )
+        raise _joint_release_error(default.state.latest_rollout.unfinished[-1], request)
+    if request.application and (joint := await _joint_release_meant(default, request)):
+        raise _joint_release_error(joint, request)
     if request.application or request.revision or not default.applications:
         return [default]
     found, allowed = [], _TRANSITIONS[request.action][0]
@@ -92,6 +90,55 @@ async def _tracks_to_steer(
         records = [one for _, own_records in found for one in own_records]
         raise selection.ambiguity_error(records, "several applications have unfinished releases")
     return [own for own, _ in found] or [default]
+
+
+async def _joint_release_meant(ctx: context.RequestContext, request: stages.Steer) -> Record | None:
+    """Return the unfinished joint release that a request for one application refers to, because the application's own
+    track `ctx` has nothing to which the request could apply.
+    """
+    root, allowed = ctx.root, _TRANSITIONS[request.action][0]
+    listed = {one.id for one in await release_views.all_unfinished_releases(root, request.application)}
+
+    def candidates(view: context.RequestContext) -> list[Record]:
+        unfinished = view.state.latest_rollout.unfinished
+        return [
+            one
+            for one in unfinished
+            if one.id in listed and selection.matches_revision(one, request.revision)
+        ]
+
+    joint, own = candidates(root), candidates(ctx)
+    if not (request.any_kind and joint) or any(one.state in allowed for one in own):
+        return None
+    if request.action == "skip" and (request.server or windows.short_of_replicas(ctx)):
+        return None
+    possible = [one for one in joint if one.state in allowed]
+    if request.action == "abort" and not request.revision:  # a later plain apply has no record
+        return joint[-1] if joint[-1].own_revision >= ctx.state.last_change.revision else None
+    is_own_concern = bool(own) or request.now or ctx.state.latest_rollout.in_progress is not None
+    return (possible or joint)[-1] if possible or not is_own_concern else None
+
+
+def _joint_release_error(joint: Record, request: stages.Steer) -> errors.ConflictError:
+    """Return the error for a request that names one application of a joint release. The hint has only commands that the
+    release's state allows.
+    """
+    possible = [
+        name
+        for name, (states, _) in _TRANSITIONS.items()
+        if joint.state in states and (name != "skip" or (joint.current is not None and not joint.owing))
+    ]
+    message = f"{request.application} takes part in {guards.describe(joint)}, which is a joint release"
+    option = f"--revision {joint.first_version.revision}"
+    if request.now and "resume" not in possible and joint.state is State.RUNNING:
+        possible.append("resume")
+    if request.action in possible:
+        possible, option = [request.action], option + (" --now" if request.now else "")
+        option += f" --on {request.server[:64]}" if request.server else ""
+    else:
+        message += f"; that release is {joint.state}, and has nothing to {request.action}"
+    commands = " or ".join(f"`tiercast rollout {name} {option}`" for name in possible)
+    return errors.ConflictError(message, hint=f"to act on all its applications, run {commands}")
 
 
 async def _steer_track(
