@@ -47,7 +47,7 @@ async def overview(
     result = []
     for name in wanted:
         uses = [use for use in await usage.role_usages(ctx) if use.application == name]
-        own = _ApplicationObserver(ctx, name, releases)
+        own = _ApplicationObserver(ctx, name, await release_views.limit_to_application(ctx, releases, name))
         sites = tuple(
             [
                 msgspec.structs.replace(
@@ -75,7 +75,7 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
     releases = await release_views.all_unfinished_releases(ctx)
     revisions, sites = dict[str, float](), list[tuple[Mapping[str, str], float]]()
     for name in listed:
-        own = _ApplicationObserver(ctx, name, releases)
+        own = _ApplicationObserver(ctx, name, await release_views.limit_to_application(ctx, releases, name))
         revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
         sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
     return (
@@ -96,7 +96,7 @@ class _ApplicationObserver:
 
     def __init__(self, ctx: context.RequestContext, name: str, releases: Sequence[stages.Release]) -> None:
         self._ctx, self._name = ctx, name
-        self.releases = tuple(one for one in releases if name in (one.applications or (name,)))
+        self.releases = tuple(releases)
         entries = tracks.history_of_applications(ctx.state, (name,))
         self._changes = [one.version for one in entries if not one.keeps_versions or one is entries[-1]]
         self.revision = self._changes[0].revision if self._changes else 0

@@ -3,7 +3,7 @@ it or have failed.
 """
 
 import collections
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from coordinator import names
 from coordinator.apitypes import stages
@@ -48,6 +48,21 @@ async def all_unfinished_releases(
         tuple(sorted(wanted, key=lambda one: one.revision))
         if tracks.application_names(ctx.state)
         else tuple(wanted)
+    )
+
+
+async def limit_to_application(
+    ctx: context.RequestContext, releases: Sequence[stages.Release], application: str
+) -> tuple[stages.Release, ...]:
+    """Return the releases of an application, with the sites of a joint release described by that application alone."""
+    view = tracks.context_for_track(ctx, tracks.JOINT, (application,))
+    joint = {one.id: one for one in view.state.latest_rollout.unfinished}
+    return tuple(
+        [
+            await _of_record(view, joint[one.id]) if one.id in joint else one
+            for one in releases
+            if application in (one.applications or (application,))
+        ]
     )
 
 
