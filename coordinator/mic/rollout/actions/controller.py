@@ -39,6 +39,9 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     if write_back.target_lacks_application(ctx.state):
         async with ctx.write_lock:
             await transaction.Transaction(ctx, None).commit()
+    await recovered_pause.restore(
+        tracks.joint_context(ctx)
+    )  # any other commit would extend its hold to all applications
     await _end_shared_holds(ctx)
     delays = [await _update_earlier_revisions(ctx)]
     views = tracks.busy_contexts(ctx)
@@ -80,7 +83,8 @@ async def _update_earlier_revisions(ctx: context.RequestContext) -> float | None
 
 
 async def _reconcile_track(ctx: context.RequestContext) -> float | None:
-    await recovered_pause.restore(ctx)
+    if ctx.track:
+        await recovered_pause.restore(ctx)
     await canary_replacement.replace_canaries(ctx)
     is_owed = False
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications

@@ -80,20 +80,32 @@ def holds_back(target: objects.Target) -> bool:
     return settings.hold.is_held_by_halted_rollout and not is_staged
 
 
+def _joint_hold(target: objects.Target) -> objects.HeldServers:
+    """Return the servers that a paused or stopped joint release holds back from the active revision."""
+    hold = (target.restart_policy or objects.RestartPolicy("")).hold
+    views = zip(target.applications, _per_application_targets(target), strict=False)
+    is_in_force = any(one.joint_hold.is_held_by_halted_rollout and holds_back(view) for one, view in views)
+    return hold if hold.is_held_by_halted_rollout and is_in_force else objects.HeldServers()
+
+
 def applications(
     target: objects.Target, frozen: tuple[objects.Freeze, ...]
 ) -> tuple[objects.Application, ...]:
-    """Return the parts of the applications with which a target's active revision is issued again. Each application
-    takes over the hold of a joint release.
+    """Return the parts of the applications with which a target's active revision is issued again. The hold of a joint
+    release stays a joint one, so that its applications can only be resumed together.
     """
-    result = []
+    result, joint = [], _joint_hold(target)
     for one, view in zip(target.applications, _per_application_targets(target), strict=False):
         settings = reissued_restart_policy(view) or objects.RestartPolicy("")
-        hold = view.restart_policy.hold if view.restart_policy and holds_back(view) else objects.HeldServers()
+        is_joint = joint.is_held_by_halted_rollout and one.joint_hold.is_held_by_halted_rollout
+        own = one.restart_policy if is_joint else view.restart_policy
+        is_held = own is not None and own.hold.is_held_by_halted_rollout and holds_back(view)
+        hold = own.hold if own is not None and is_held else objects.HeldServers()
         result.append(
             objects.Application(
                 one.name,
                 restart_policy=msgspec.structs.replace(settings, hold=hold, pending=(), frozen=frozen),
+                joint_hold=joint if is_joint else objects.HeldServers(),
             )
         )
     return tuple(result)
@@ -108,7 +120,7 @@ def reissued_restart_policy(target: objects.Target) -> objects.RestartPolicy | N
         target.restart_policy,
         hold=target.restart_policy.hold
         if is_halted(target) and not target.applications
-        else objects.HeldServers(),
+        else _joint_hold(target),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
     )
