@@ -301,12 +301,24 @@ def _sites_relay_cannot_see(view: convergence.Convergence, expanded: expansion.E
     return unseen | {site for site, used in links.items() if len(used) > 1}
 
 
+def _revision_with_running_document(
+    ctx: context.RequestContext, state: mic_state.State, server: names.ServerId
+) -> int:
+    """Return a revision with the document that a server runs, or 0. Only the digest identifies a document from before a
+    recovery.
+    """
+    ack = ctx.convergence.facts[server].ack
+    if (revision := pending.running_revision(ctx, server)) or ack is None:
+        return revision
+    return max((number for number, one in state.records.items() if one.digest == ack.digest), default=0)
+
+
 async def _stopped_replicas(
     ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
     name = ctx.convergence.targets[server].name
-    current = await expanded_revision(ctx, state, pending.running_revision(ctx, server))
+    current = await expanded_revision(ctx, state, _revision_with_running_document(ctx, state, server))
     wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:
