@@ -18,7 +18,7 @@ from coordinator.mic.config import (
 )
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import engine, owed_records, transaction, undo_notes
 from coordinator.mic.rollout.planning import conditions, guards, strategy, team_limits
@@ -140,9 +140,17 @@ async def _repeat_active_document(txn: transaction.Transaction, proposal: reques
     if proposal.hurried:
         txn.detail = f"revision {state.last_change.revision}: made urgent"
         engine.hurry_servers(txn, proposal.hurried, proposal.policy, restarts.URGENT)
-    return base.Applied(
-        state.version, proposal.document.digest, state.rollout, unchanged=not (proposal.hurried or withdraws)
-    )
+    is_unchanged = not (proposal.hurried or withdraws)
+    rollout = "" if is_unchanged and _is_last_rollout_superseded(ctx) else state.rollout
+    return base.Applied(state.version, proposal.document.digest, rollout, is_unchanged)
+
+
+def _is_last_rollout_superseded(ctx: context.RequestContext) -> bool:
+    """Return whether the last change of a track was a joint release that another of its applications has since left behind.
+    The outcome of that rollout says nothing about the track.
+    """
+    entry = ctx.state.rollouts.get(ctx.state.rollout)
+    return entry is not None and tracks.context_for_history_entry(ctx, entry).state.rollout != entry.id
 
 
 async def _pass_rollout(
@@ -187,6 +195,9 @@ def plan_text(proposal: request.Proposal, difference: str) -> str:
         return WITHDRAWAL
     if proposal.amends_staged:
         return STAGED_ONLY
+    running = proposal.running
+    if running is not None and proposal.applications and proposal.is_unchanged and proposal.ends_rollout:
+        return f"this change ends {guards.describe(running)}"
     return SOURCE_ONLY if proposal.stores_only_source else difference
 
 

@@ -190,8 +190,9 @@ async def _start_releases(
     if len(parts) == 1:
         return await _start(caller, parts[0])
     responses = [await _start(caller, _as_dry_run(one)) for one in parts]
+    endings = sum(one.only_ends_rollout for one in parts)
     if parts[0].change.dry_run:
-        return combined_responses.combine_applied(responses)
+        return combined_responses.combine_applied(responses, endings)
     active, responses = await secret_pins.active_document(ctx), []
     for part in parts:
         author = caller if part is parts[-1] else msgspec.structs.replace(caller, request="")
@@ -201,7 +202,7 @@ async def _start_releases(
             if started := [name for one in responses if not one.unchanged for name in one.applications]:
                 error.message += f"; the release of {wording.listing(started)} has started nevertheless"
             raise
-    return combined_responses.combine_applied(responses)
+    return combined_responses.combine_applied(responses, endings)
 
 
 async def _check_shared_windows(
@@ -356,7 +357,7 @@ async def _plan_releases(
     if len(plans) == 1:
         return plans[0]
     whole = await planning.plan(
-        ctx, await routing.document_with_all_releases(ctx, caller, change, document), caller.entry
+        ctx, await routing.document_with_all_releases(ctx, caller, change, document, parts), caller.entry
     )
     whole = await starting.plan_for_display(ctx, whole, document)
     content = await planning.run_in_thread_if_large(

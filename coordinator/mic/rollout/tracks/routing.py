@@ -38,6 +38,8 @@ class ReleasePart(msgspec.Struct, frozen=True):
     change: request.ChangeRequest
     document: _Prepared
     """The active document with this release."""
+    only_ends_rollout: bool = False
+    """Whether the part is no release, but ends the rollout of its track because of `--replace`."""
 
 
 class _SectionGroup(msgspec.Struct, frozen=True):
@@ -60,7 +62,61 @@ async def parts(
     """Return the releases of a change, in the order in which they start. There is at least one."""
     if change.is_rollback and (part := await _part_withdrawing_release(ctx, change)):
         return [part]
-    return [_with_warnings_of(part, requested) for part in await _divide(ctx, caller, change, requested)]
+    result = await _divide(ctx, caller, change, requested)
+    omitted = await _omitted_staged_releases(ctx, change, requested, result)
+    if change.options.replace:
+        active = await secret_pins.active_document(ctx) if omitted else requested
+        result[:0] = (
+            _ending_part(ctx, change, track, record.applications, active) for track, record in omitted
+        )
+    elif omitted:
+        warnings = [await _omission_warning(requested, record) for _, record in omitted]
+        requested = msgspec.structs.replace(requested, warnings=(*requested.warnings, *warnings))
+    return [_with_warnings_of(part, requested) for part in result]
+
+
+async def _omitted_staged_releases(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, own: list[ReleasePart]
+) -> list[tuple[str, Record]]:
+    """Return the staged releases, with their tracks, that a whole document lacks and that its parts leave running."""
+    if change.kind is not policy.Kind.APPLY or change.application:
+        return []
+    taken = {part.ctx.track for part in own}
+    staged = [
+        (name, one.staged) for name, one in ctx.state.tracks.items() if one.staged and name not in taken
+    ]
+    if not staged:
+        return []
+    active = await secret_pins.active_document(ctx)
+    prepared = await kept_source.files_of_revision(ctx, staged[0][1].version.revision)
+    if not (composition.all_have_sources(active, requested) and kept_source.is_source(prepared)):
+        return []
+    of_rollouts = await section_history.differing_sections(active.texts, prepared)
+    of_request = await section_history.differing_sections(active.texts, requested.texts)
+    _, repeated = await _without_staged(ctx, change, requested, active)
+    result = []
+    for name, record in staged:
+        sections = of_rollouts & _sections_of(ctx, record)
+        is_lacking = sections.isdisjoint(of_request) or (change.options.replace and record not in repeated)
+        if sections and is_lacking:
+            result.append((name, record))
+    return result
+
+
+async def _omission_warning(requested: _Prepared, record: Record) -> base.Fault:
+    message = (
+        f"the staged release of {wording.listing(record.applications)} (revision {record.first_version.revision}) "
+        "continues, although the file does not contain it; to end that release, add --replace"
+    )
+    return await composition.locate_finding(
+        findings.Finding("S01", "warning", ("schema",), message), requested.texts, ()
+    )
+
+
+def _sections_of(ctx: context.RequestContext, record: Record) -> frozenset[str]:
+    """Return the sections of the source that a release may change."""
+    own = frozenset(composition.release_applications(ctx, record)) - {_SHARED}
+    return own | {_SHARED} if record.changes_shared_part else own
 
 
 async def _part_withdrawing_release(
@@ -92,15 +148,22 @@ def _with_warnings_of(part: ReleasePart, origin: _Prepared) -> ReleasePart:
 
 
 async def _divide(
-    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    requested: _Prepared,
+    kept: tuple[Record, ...] = (),
 ) -> list[ReleasePart]:
+    """Return the parts of a change. `kept` are staged releases that the change contains and ends, so that they must be
+    released again as a part of it.
+    """
     if not tracks.application_names(ctx.state):
         return [ReleasePart(ctx, change, requested)]
     active, joint = await secret_pins.active_document(ctx), ctx.state.latest_rollout.in_progress
     is_system_wide = change.options.confirm_s or change.prepare_only or change.kind is policy.Kind.ADOPTION
     if is_system_wide or (joint is not None and joint.is_system_wide) or not active.document.applications:
         return _system_wide_parts(ctx, change, requested, active)
-    new, repeated = await _without_staged(ctx, change, requested, active)
+    new, repeated = await _without_staged(ctx, change, requested, active, kept)
     pinned = (
         await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
     )
@@ -119,45 +182,68 @@ async def _divide(
     concerned = await plan.run_in_thread_if_large(
         pinned, application_changes.affected_applications, whole.difference, active.document, pinned.document
     )
-    groups = [_SectionGroup(concerned, new, whole.difference, concerned)]
-    if len(concerned) > 1 and composition.all_have_sources(active, new):
-        sections = await section_history.differing_sections(active.texts, new.texts)
-        groups = await _split_into_independent_groups(
-            ctx, active, msgspec.structs.replace(groups[0], sections=sections)
-        )
-    result: list[ReleasePart] = []
-    for group in groups:
-        part = await _part(ctx, change, group)
-        if any(one is part.ctx.state.latest_rollout.staged for one in repeated):
-            part = await _with_own_rollout(part, requested, active, is_alone=len(groups) == 1)
-        result += (*_parts_ending_replaced_rollouts(ctx, part, active), part)
+    result = await _release_parts(
+        ctx, change, active, _SectionGroup(concerned, new, whole.difference, concerned)
+    )
+    result[:0] = [one for part in result for one in _parts_ending_replaced_rollouts(ctx, part, active)]
+    for index, part in enumerate(result):
+        if (own := part.ctx.state.latest_rollout.staged) is None or own not in repeated:
+            continue
+        passing = None
+        if not change.options.replace:
+            passing = await _with_own_rollout(part, requested, active, kept, is_alone=len(result) == 1)
+        if passing is None:
+            return await _divide(ctx, caller, change, requested, (*kept, own))
+        result[index] = passing
+    return result
+
+
+async def _release_parts(
+    ctx: context.RequestContext, change: request.ChangeRequest, active: _Prepared, whole: _SectionGroup
+) -> list[ReleasePart]:
+    """Return one part for each independent release of a change."""
+    groups = [whole]
+    if len(whole.applications) > 1 and composition.all_have_sources(active, whole.document):
+        sections = await section_history.differing_sections(active.texts, whole.document.texts)
+        whole = msgspec.structs.replace(whole, sections=sections)
+        groups = await _split_into_independent_groups(ctx, active, whole)
+    result = [await _part(ctx, change, group) for group in groups]
+    if change.options.replace and sum(part.ctx.track == tracks.JOINT for part in result) > 1:
+        return [await _part(ctx, change, whole)]  # each of them would replace the one before
     return result
 
 
 async def _with_own_rollout(
-    part: ReleasePart, requested: _Prepared, active: _Prepared, *, is_alone: bool
-) -> ReleasePart:
-    """Put the staged release of a part's own track back into its document, because the part passes or replaces it."""
+    part: ReleasePart, requested: _Prepared, active: _Prepared, kept: tuple[Record, ...], *, is_alone: bool
+) -> ReleasePart | None:
+    """Put the staged release of a part's own track back into its document, because the part passes or replaces it.
+    Return None if that document is invalid without the other parts.
+    """
     ctx, own = part.ctx.root, part.ctx.state.latest_rollout.staged
     assert own is not None
-    document, _ = await _without_staged(ctx, part.change, requested, active, kept=own)
+    document, _ = await _without_staged(ctx, part.change, requested, active, (*kept, own))
     if is_alone:
         return msgspec.structs.replace(part, document=document)
-    sections = part.change.sections | set(composition.release_applications(ctx, own)) - {_SHARED}
-    sections |= {_SHARED} if own.changes_shared_part else set()
+    sections = part.change.sections | _sections_of(ctx, own)
     with contextlib.suppress(document_source.InvalidError):
         document = await composition.compile_source(
             ctx, await composition.splice_sections(active.texts, document.texts, sections)
         )
         return ReleasePart(part.ctx, msgspec.structs.replace(part.change, sections=sections), document)
-    return part
+    return None
 
 
 async def document_with_all_releases(
-    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    requested: _Prepared,
+    own: Iterable[ReleasePart],
 ) -> _Prepared:
-    """Return the active document with all releases of a change, and with its secrets pinned."""
-    new, _ = await _without_staged(ctx, change, requested, await secret_pins.active_document(ctx))
+    """Return the active document with all releases of a change, whose parts are `own`, and with its secrets pinned."""
+    replaced = (part.ctx.state.latest_rollout.staged for part in own if change.options.replace)
+    active = await secret_pins.active_document(ctx)
+    new, _ = await _without_staged(ctx, change, requested, active, tuple(filter(None, replaced)))
     return await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name)
 
 
@@ -243,9 +329,19 @@ def _parts_ending_replaced_rollouts(
         if name in (change.applications or (name,)) and (
             is_running or any(one.is_halted for one in latest.owed)
         ):
-            yield ReleasePart(
-                tracks.context_for_track(ctx, name), request.replacement_request(change, name), active
-            )
+            yield _ending_part(ctx, change, name, (name,), active)
+
+
+def _ending_part(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    track: str,
+    applications: tuple[str, ...],
+    active: _Prepared,
+) -> ReleasePart:
+    own = tracks.context_for_track(ctx, track, applications)
+    ending = msgspec.structs.replace(request.replacement_request(change, track), applications=applications)
+    return ReleasePart(own, ending, active, only_ends_rollout=True)
 
 
 async def _without_staged(
@@ -253,7 +349,7 @@ async def _without_staged(
     change: request.ChangeRequest,
     requested: _Prepared,
     active: _Prepared,
-    kept: Record | None = None,
+    kept: tuple[Record, ...] = (),
 ) -> tuple[_Prepared, list[Record]]:
     """Return a document without the staged releases that it merely contains, and the records of those releases. The
     user's files usually contain them, because they describe the state that is wanted in the end.
@@ -277,7 +373,7 @@ async def _without_staged(
     )
     for record in staged:
         own = of_rollouts.intersection(composition.release_applications(ctx, record)) - {_SHARED}
-        if record is kept or not own.isdisjoint(of_request):
+        if record in kept or not own.isdisjoint(of_request):
             continue
         before = texts
         texts = await composition.splice_sections(texts, active.texts, own) if own else texts
@@ -385,7 +481,12 @@ async def _parts_for_unchanged_request(
     for name, latest in ctx.state.tracks.items():
         if (record := latest.staged) is not None and any(record is one for one in repeated):
             own = tracks.context_for_track(ctx, name, record.applications)
-            again = msgspec.structs.replace(change, repeats_rollout=True, applications=record.applications)
+            again = msgspec.structs.replace(
+                change,
+                repeats_rollout=True,
+                applications=record.applications,
+                sections=_sections_of(ctx, record),
+            )
             result.append(ReleasePart(own, again, await composition.staged_document(own, record)))
     if change.application:
         views = [tracks.context_for_track(ctx, change.application)]

@@ -1,0 +1,130 @@
+"""A change that replaces releases ends on its file, and a joint release is described and steered as a whole."""
+
+import pytest
+
+from coordinator.apitypes import applications, base
+from tests.support import two_teams
+from tests.support.two_teams import CANARY, NIGHT, settings, source
+
+pytestmark = pytest.mark.anyio
+NIGHTLY = {"rollout": CANARY | NIGHT}
+REGION = {"variables": {"region": "us"}}
+WEST = {"sites": {"west": two_teams.site(3)}}
+NEWEST_WINS = settings(**{name: {"rollout": CANARY | {"replace": True}} for name in two_teams.PROGRAMS})
+
+
+async def system_after(text, *changes):
+    teams = await two_teams.Teams().open(source("1", "1", NIGHTLY, *changes))
+    await teams.change(text)
+    return teams
+
+
+async def assert_ends_on(teams, text):
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    assert await teams.text() == text
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+@pytest.mark.parametrize(
+    ("staged", "wanted"),
+    [
+        (("1", "3"), ("1", "3", REGION)),
+        (("2", "3"), ("2", "3", REGION)),
+        (("2", "3"), ("2", "3")),
+        (("1", "3"), ("2", "3")),
+        (("1", "3"), ("2", "1")),
+        (("1", "3"), ("1", "1", REGION)),
+        (("1", "3"), ("1", "3", WEST)),
+        (("1", "1", REGION), ("2", "1", REGION)),
+        (("1", "1", REGION), ("2", "3", REGION)),
+        (("1", "1", REGION), ("2", "3")),
+    ],
+)
+async def test_the_system_ends_on_a_file_that_replaces_staged_releases(staged, wanted, at_once):
+    teams = await system_after(source(*staged[:2], NIGHTLY, *staged[2:]))
+    text = source(*wanted[:2], NIGHTLY, *wanted[2:])
+    response = await teams.change(text, replace=True, at_once=at_once)
+    assert "the document is the active one" not in response["plan_text"] or at_once
+    await assert_ends_on(teams, text)
+    assert [teams.versions(one) for one in two_teams.PROGRAMS] == [f"{one} {one}" for one in wanted[:2]]
+
+
+async def test_the_caller_waits_only_for_the_release_that_takes_the_place_of_another():
+    teams = await system_after(source("1", "3", NIGHTLY))
+    response = await teams.change(source("1", "3", NIGHTLY, REGION), replace=True)
+    assert (response["applications"], response.get("parts", [])) == (["shop", "signs"], [])
+    assert "this change ends the staged rollout of revision" in response["plan_text"]
+
+
+async def test_an_application_keeps_its_pilot_when_its_joint_release_is_replaced():
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    await teams.change(source("2", "1", NIGHTLY, REGION), replace=True)
+    await teams.open_windows(*two_teams.PROGRAMS)
+    assert (await teams.releases(), teams.versions("signs", 2)) == ([("shop signs", "running")], "us eu")
+
+
+@pytest.mark.parametrize("staged", [("1", "3"), ("1", "1", REGION)])
+@pytest.mark.parametrize("wanted", [("1", "3", REGION), ("2", "3"), ("2", "3", REGION), ("2", "1", REGION)])
+async def test_the_setting_replace_drops_no_release_that_the_file_contains(staged, wanted):
+    window = settings(shop=NIGHT, signs=NIGHT)
+    before, after = (source(*one[:2], NIGHTLY, NEWEST_WINS, window, *one[2:]) for one in (staged, wanted))
+    teams = await system_after(before, NEWEST_WINS, window)
+    code, _ = await teams.apply(after)
+    assert code in {"", "conflict"}
+    await assert_ends_on(teams, before if code else after)
+
+
+async def test_a_file_without_the_staged_release_of_another_application_gets_a_warning():
+    teams = await system_after(source("1", "3", NIGHTLY))
+    assert (await teams.change(source("2", "3", NIGHTLY), dry_run=True))["warnings"] == []
+    (warning,) = (await teams.change(source("2", "1", NIGHTLY)))["warnings"]
+    assert "the staged release of signs" in warning
+
+
+async def owed_joint_release():
+    teams = await two_teams.Teams().open(source("1", "1", {"rollout": CANARY}))
+    teams.servers["south-a"].is_online = False
+    response = await teams.change(source("1", "1", {"rollout": CANARY}, REGION), 80)
+    assert teams.ctx.state.latest_rollout.in_progress is None
+    return teams, response["version"][1]
+
+
+async def test_an_unchanged_section_does_not_wait_for_a_rollout_that_another_application_has_superseded():
+    teams, _ = await owed_joint_release()
+    text = source("2", "1", {"rollout": CANARY}, REGION)
+    await teams.change(text, 80)
+    response = await teams.change(text, application="signs")
+    assert (response["unchanged"], response["rollout"]) == (True, "")
+
+
+@pytest.mark.parametrize(
+    ("is_paused", "action", "suggested"),
+    [
+        (False, "pause", "pause"),
+        (False, "abort", "abort"),
+        (False, "resume", "pause"),
+        (False, "retry", "pause"),
+        (False, "skip", "pause"),
+        (True, "resume", "resume"),
+        (True, "retry", "resume"),
+        (True, "abort", "abort"),
+    ],
+)
+async def test_a_request_for_one_application_names_the_command_for_its_joint_release(
+    is_paused, action, suggested
+):
+    teams, revision = await owed_joint_release()
+    if is_paused:
+        await teams.steer("pause", revision=revision)
+    code, error = await teams.steer(action, application="signs")
+    assert (code, "joint release" in str(error)) == ("conflict", True)
+    assert f"run `tiercast rollout {suggested} --revision {revision}`" in str(error)
+    assert (await teams.steer(suggested, revision=revision))[0] == ""
+
+
+async def test_an_application_that_runs_a_joint_release_does_not_wait_with_the_other():
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    await teams.open_windows("shop")
+    view = await teams.answer(base.Verb.APPLICATIONS, applications.Overview())
+    states = {one["name"]: [site["state"] for site in one["sites"]] for one in view["applications"]}
+    assert (states["shop"], states["signs"]) == (["current", "waiting"], ["waiting", "waiting"])
