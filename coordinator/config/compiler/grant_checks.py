@@ -44,8 +44,10 @@ def check_declarations(document: source.SourceDocument, collector: findings.Find
             message = f"{name[:80]!r} cannot be the name of an application, so it cannot have a grant"
             collector.error(grants.RULE, ("grants", name), message, "name an entry of `applications`")
         elif name not in document.applications:
-            hint = findings.suggest(name, document.applications, "the grant applies as soon as it is added")
-            collector.warn("S06", ("grants", name), f"there is no application named {name} yet", hint)
+            hint = findings.suggest(name, document.applications, "add the application, or remove the grant")
+            collector.warn(
+                "S06", ("grants", name), f"the document has a grant for {name}, but no such application", hint
+            )
         else:
             _check_section_size(name, document.applications[name])
         for index, user in enumerate(grant.users):

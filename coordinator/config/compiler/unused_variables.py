@@ -42,11 +42,36 @@ class Usage:
         for path, name in [(path, name) for path, name in unused if name not in nested][: limits.FINDINGS]:
             if scopes[path][name] is None and " " in name:
                 hint = "inside braces, a comma starts the next variable; put a value that contains a comma in quotes"
+            elif template := _unplaced_template_using(document, generated, path, name):
+                hint = f"no change is needed: the variable takes effect once a server has a role with `like: {template}`"
             else:
                 hint = findings.suggest(
                     name, sorted(self.names[path]), f"use the variable as {{var:{name}}}, or remove it"
                 )
             collector.warn("S06", (*path, name), f"nothing uses the variable {name!r}", hint)
+
+
+def _unplaced_template_using(
+    document: source.SourceDocument, generated: layout.Layout, path: findings.Path, name: str
+) -> str:
+    """Return a template without roles that refers to the variable at `path`, or an empty string."""
+    owners, placed = source.template_owners(document), set[object]()
+    for definition in dict.fromkeys(
+        role.definition for role in (*generated.roles.values(), *generated.omitted)
+    ):
+        like = definition.field("like")
+        while like in document.templates and like not in placed:
+            placed.add(like)
+            like = document.templates[like].like
+    candidates = (
+        key
+        for key, template in document.templates.items()
+        if key not in placed
+        and (path[0] != "applications" or owners.get(key) == path[1])
+        and name in _referenced([template.params])
+    )
+    # A template with `runs_with` gets its roles from the template that it accompanies.
+    return next((document.templates[key].runs_with or key for key in candidates), "")
 
 
 def _scopes(

@@ -140,6 +140,19 @@ def test_a_mistake_is_reported_once_at_its_place(change, rule, path):
     assert (finding.rule, findings.format_path(finding.path)) == (rule, path)
 
 
+def test_the_hint_for_an_unused_variable_names_the_unplaced_template_that_uses_it():
+    spare = template("signs", "spare", type="process", params={"command": ["show", "{var:font}"]})
+    found = documents.check(spare, signs(variables={"font": "serif", "colour": "red"})).findings
+    hints = {one.path[-1]: one.hint for one in found}
+    assert "`like: spare`" in hints["font"]
+    assert "remove it" in hints["colour"]
+
+
+def test_a_grant_without_its_application_does_not_assume_that_the_application_is_yet_to_come():
+    finding = only_finding({"grants": {"till": {"users": ["till"]}}})
+    assert (finding.rule, finding.hint) == ("S06", "add the application, or remove the grant")
+
+
 SECRET = {"params": {"secrets": {"db": {"from": "db/{site}", "environment": "PASSWORD"}}}}
 STANDBY = {"group": "pair", "params": {"standby": {"command": ["wait"]}, "promote": ["go"]}}
 JOB = {"type": "job", "params": {"follows": "shop1"}}
