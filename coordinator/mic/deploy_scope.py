@@ -5,10 +5,11 @@ that is removed, or a role that moves to another application, therefore also sto
 """
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import base, routes, stages
 from coordinator.config import applications, grants, standby
 from coordinator.domains import accounts, scopes, sso
@@ -58,12 +59,7 @@ async def _check(
     granted = await active_grants.deployable_by(ctx, caller.person)
     requested = getattr(request, "application", "")
     if not granted or requested in named - granted:
-        missing = requested if requested in named else min(named)
-        raise deploy_rules.refusal(
-            named,
-            f"the active document has no grant for {missing}",
-            f"ask an administrator to apply a document with the entry `grants.{missing}`",
-        )
+        raise await _missing_grant_error(ctx, named, (requested,) if requested in named else sorted(named))
     subjects = () if rule.subject is Subject.NOTHING else deploy_rules.subjects(rule, request)
     match rule.subject:
         case Subject.NOTHING:
@@ -81,6 +77,31 @@ async def _check(
     if route.verb in _SECRET_CHANGES:
         await _check_no_sso_secret(ctx, granted, subjects)
     return granted
+
+
+async def _missing_grant_error(
+    ctx: context.RequestContext, named: frozenset[str], missing: Sequence[str]
+) -> errors.NotAllowedError:
+    coming, state = await active_grants.granted_in_prepared_revision(ctx), ctx.root.state
+    if state.prepared is None or coming.isdisjoint(missing):
+        return deploy_rules.refusal(
+            named,
+            f"the active document has no grant for {missing[0]}",
+            f"ask an administrator to apply a document with the entry `grants.{missing[0]}`",
+        )
+    staged = (latest.staged for latest in state.tracks.values() if latest.staged)
+    release = max(staged, key=lambda one: one.changes_shared_part, default=None)
+    if release is None:
+        revision = state.prepared.record.revision
+        hint = "ask an administrator to activate that revision with `tiercast apply --prepared`"
+    else:
+        revision, owners = release.first_version.revision, release.applications
+        option = f"--app {owners[0]}" if len(owners) == 1 else f"--revision {revision}"
+        hint = f"wait for its rollout, or ask an administrator to start it now with `tiercast rollout resume {option} --now`"
+    name = min(coming.intersection(missing))
+    return deploy_rules.refusal(
+        named, f"the grant for {name} is in revision {revision}, which has not become active yet", hint
+    )
 
 
 def _check_application(granted: frozenset[str], requested: str) -> frozenset[str]:

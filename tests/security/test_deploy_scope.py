@@ -93,6 +93,25 @@ async def test_the_scope_needs_a_grant_at_the_time_of_each_request():
     assert "deploys" not in await teams.succeed(Verb.WHOAMI, None)
 
 
+async def test_a_grant_that_waits_for_a_window_is_named_with_the_command_that_starts_it():
+    waits = settings(signs={"rollout": CANARY, **NIGHT})
+    teams = await teams_with(waits, NO_GRANT)
+    revision = (await teams.change(source("1", "1", waits), application="default"))["version"][1]
+    await teams.change(source("2", "1", waits), application="shop")
+    problem = await teams.refuse(*apply(section("2", {"rollout": CANARY, **NIGHT})))
+    assert f"the grant for signs is in revision {revision}, which has not become active yet" in problem
+    assert "`tiercast rollout resume --app signs --now`" in problem
+    await teams.answer(*steer("resume", now=True))
+    await teams.run(60)
+    await teams.succeed(*apply(section("2", {"rollout": CANARY, **NIGHT})))
+
+
+async def test_a_grant_that_is_only_prepared_is_named_with_the_command_that_activates_it():
+    teams = await teams_with(NO_GRANT)
+    await teams.answer(Verb.PREPARE, {"source": msgspec.to_builtins(files(source()))})
+    assert "`tiercast apply --prepared`" in await teams.refuse(Verb.SECRETS, None)
+
+
 async def test_a_grant_can_be_removed_during_the_rollout_of_another_team():
     teams = await teams_with(STAGED)
     await teams.change(source("2", "1", STAGED))

@@ -18,6 +18,10 @@ class _Cache:
     applications: frozenset[str] = frozenset()
 
 
+class _PreparedCache(_Cache):
+    """The same for the prepared revision."""
+
+
 async def _grants_in(texts: kept_source.Texts) -> grants.Grants:
     if not kept_source.is_source(texts):
         return {}
@@ -37,6 +41,17 @@ async def granted_applications(ctx: context.RequestContext) -> frozenset[str]:
         found = frozenset(await _grants_in(await kept_source.current(root)))
         if key == (root.state.version, root.state.latest_rollout.migration):
             cache.key, cache.applications = key, found
+    return cache.applications
+
+
+async def granted_in_prepared_revision(ctx: context.RequestContext) -> frozenset[str]:
+    """Return the applications that have a grant in the revision that is distributed but not active, if there is one."""
+    prepared, cache = ctx.root.state.prepared, ctx.component(_PreparedCache)
+    if prepared is None:
+        return frozenset()
+    if cache.key != (revision := prepared.record.revision):
+        texts = await kept_source.files_of_revision(ctx.root, revision)
+        cache.applications, cache.key = frozenset(await _grants_in(texts)), revision
     return cache.applications
 
 
