@@ -27,7 +27,7 @@ from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import by_application, effective, messages, objects
+from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, listening
 from coordinator.store import commands, mvcc
@@ -66,6 +66,8 @@ class RunningConfig(msgspec.Struct, frozen=True):
     target: names.Serial
     others: frozenset[names.Digest] = frozenset()
     """The documents that the server runs for its other applications."""
+    may_be_waiting: bool = False
+    """Whether the server has only received these documents, and may still owe the restart that starts them."""
 
 
 class SearchResult(msgspec.Struct, frozen=True, dict=True):
@@ -294,6 +296,7 @@ class _Search:
         own = self.local_state.content.admissions.get(local_state.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
         self.running: dict[names.ServerName, RunningConfig] = {}
+        self._last_seen = _last_seen_versions(state)
         self.unanswered: list[str] = []
         self.refusals: list[str] = []
         self._queried: set[fleet_query.QueryTarget] = set()
@@ -321,18 +324,10 @@ class _Search:
             self._queried.update(places)
             self.unanswered += [place.label for place in places if place not in replies]
             for reply in replies.values():
-                content, own = reply.content.with_object(reply.admission), reply.admission.content
+                content = reply.content.with_object(reply.admission)
                 self.sources.append(ConfigSource(f"server {reply.server}", content, reply.body, reply.server))
                 if content.target is not None and content.target.content.unconfirmed is None:
-                    pointer = effective.running_revision(content.target.content, own.server_id, own.site)
-                    views = (
-                        by_application.target_for_application(content.target.content, one.name)
-                        for one in content.target.content.applications
-                    )
-                    others = frozenset(
-                        effective.running_revision(one, own.server_id, own.site).digest for one in views
-                    )
-                    self.running[reply.server] = RunningConfig(pointer.digest, content.numbers.target, others)
+                    self.running[reply.server] = _config_of_queried_server(reply, self._last_seen)
 
     def own_address(self, listen: ListenOptions) -> str:
         return listen.address(
@@ -392,6 +387,42 @@ class _Search:
         expanded = authorization.ExpandedDocumentCache().read(best.content.digest, best.body)
         assert expanded is not None
         return unreported_sites(expanded.document, sources, self.server)
+
+
+def _last_seen_versions(state: mvcc.State) -> dict[names.ServerId, names.Version]:
+    """Return the oldest revision that each server ran according to the store."""
+    items = state.keys.pairs(keys.SEEN, commands.prefix_end(keys.SEEN))
+    return {
+        server: seen.oldest
+        for _key, item in items
+        for server, seen in records.SITE_SEEN.decode(item.value).servers.items()
+    }
+
+
+def _config_of_queried_server(
+    reply: fleet_query.QueryResult, last_seen: Mapping[names.ServerId, names.Version]
+) -> RunningConfig:
+    """Return what a queried server is meant to run. The server sends its target, but not what it has started."""
+    assert reply.content.target is not None
+    target, own = reply.content.target.content, reply.admission.content
+    views = (by_application.target_for_application(target, one.name) for one in target.applications)
+    pointer, *others = (effective.running_revision(one, own.server_id, own.site) for one in (target, *views))
+    seen = last_seen.get(own.server_id, names.NO_VERSION)
+    started = seen.revision if seen.generation == target.generation else 0
+    wanted = max(one.revision for one in (pointer, *others))
+    may_be_waiting = target.restart_policy is not None and (
+        reply.body is None
+        or restarts.conditions(target.restart_policy, _servers_in(reply.body), own.name, started, wanted)
+        is not None
+    )
+    return RunningConfig(
+        pointer.digest, reply.content.numbers.target, frozenset(one.digest for one in others), may_be_waiting
+    )
+
+
+@functools.lru_cache(maxsize=2)
+def _servers_in(body: bytes) -> frozenset[names.ServerName]:
+    return frozenset(model.decode(body).servers)
 
 
 def _sources_from_offers(responses: roll_call.SiteInventoryCollector) -> list[ConfigSource]:

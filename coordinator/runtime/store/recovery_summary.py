@@ -15,6 +15,8 @@ from coordinator.runtime.store import recovery
 from coordinator.store import commands
 from coordinator.support import wording
 
+_RUN, _RECEIVED = ("site runs", "sites run"), ("site has received", "sites have received")
+
 
 def summary(result: recovery.SearchResult) -> Iterator[str]:
     """Yield the summary that the operator reads before confirming the recovery."""
@@ -58,13 +60,22 @@ def _source_lines(result: recovery.SearchResult) -> Iterator[str]:
 
 def _sites_sentence(result: recovery.SearchResult, document: model.Document) -> str:
     """Return a sentence such as `98 sites run revision 13, the backup has 11, and 2 sites have not connected`."""
-    sites, newest = topology.site_by_server(document), dict[names.SiteName, names.Version]()
-    for source in result.sources:
+    sites, newest = topology.site_by_server(document), dict[names.SiteName, recovery.ConfigSource]()
+    for source in sorted(result.sources, key=lambda one: one.content.version):
         if site := sites.get(source.server):
-            newest[site] = max(source.content.version, newest.get(site, names.NO_VERSION))
+            newest[site] = source
+    behind = {
+        site
+        for server, running in result.running.items()
+        if (site := sites.get(server))
+        and site in newest
+        and (running.may_be_waiting or {running.digest, *running.others} != {newest[site].content.digest})
+    }
+    started = {sites.get(server) for server in result.running} - behind
+    counts = collections.Counter((one.content.version, site in started) for site, one in newest.items())
     parts = [
-        f"{wording.count(number, 'site runs', 'sites run')} revision {version.revision}"
-        for version, number in sorted(collections.Counter(newest.values()).items(), reverse=True)
+        f"{wording.count(number, *(_RUN if has_started else _RECEIVED))} revision {version.revision}"
+        for (version, has_started), number in sorted(counts.items(), reverse=True)
     ]
     parts += [
         f"the backup has {one.version.revision}" for one in result.sources if one.name == recovery.STORE
@@ -108,6 +119,14 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
         )
         when = f" in their maintenance window ({window})" if window else ""
         yield f"restart   roles may restart on {wording.listing(changed)}{when}, to switch to revision {revision}"
+    waiting = sorted(
+        server for server, one in result.running.items() if one.may_be_waiting and server not in changed
+    )
+    if waiting:
+        yield (
+            f"restart   roles may still restart as scheduled on {wording.listing(waiting)}: a server that was "
+            "queried reports which changes it has received, but not whether it has started them"
+        )
     if unknown and result.address:
         yield (
             f"unknown   {wording.listing(unknown)}: a server with an older revision is updated when it connects. A "
@@ -118,7 +137,7 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
             f"restart   programs may restart on {wording.listing(unknown)}: a server that runs a newer revision goes "
             f"back to the releases and secrets of revision {revision}. To avoid that, recover with --listen"
         )
-    if not changed and not unknown:
+    if not (changed or waiting or unknown):
         yield "restart   nothing restarts: every other server has reported what it runs"
     yield from _unconfirmed_lines(result)
     if target is not None and recovered_limits.is_halted(target.content):

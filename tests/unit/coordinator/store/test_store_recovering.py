@@ -9,7 +9,7 @@ from coordinator import errors, names
 from coordinator.config import model, networks
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation import mirror
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import objects, restarts
 from coordinator.runtime.store import adoption, fleet_query, recovery, recovery_summary
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
@@ -172,3 +172,43 @@ def test_the_summary_says_that_a_paused_rollout_stays_paused(hold, warns):
     target = replace(content.target.content, window=objects.RestartPolicy("22:00-05:00", hold=hold))
     best = replace(result.best, content=replace(content, target=replace(content.target, content=target)))
     assert ("stays paused" in "\n".join(recovery_summary.summary(replace(result, best=best)))) is warns
+
+
+def summary_with_north(running):
+    """Return the summary of a recovery in which n1 has offered the adopted revision."""
+    result, replace = found(mic_world.World(), ()), msgspec.structs.replace
+    best = replace(result.best, body=model.canonical(builders.modify(lambda _plain: None)), server="n1")
+    others = dict.fromkeys(
+        model.decode(best.body).servers, recovery.RunningConfig(best.content.digest, names.Serial(1, 1))
+    )
+    changes = {"server": "c1", "address": "10.9.9.9", "running": others | {"n1": running(others["n1"])}}
+    return "\n".join(recovery_summary.summary(replace(result, best=best, sources=(best,), **changes)))
+
+
+@pytest.mark.parametrize(
+    "difference", [{"may_be_waiting": True}, {"digest": "older"}, {"others": frozenset({"older"})}], ids=str
+)
+def test_the_summary_does_not_count_a_received_revision_as_running(difference):
+    assert "1 site runs revision 1" in summary_with_north(lambda running: running)
+    text = summary_with_north(lambda running: msgspec.structs.replace(running, **difference))
+    assert "1 site has received revision 1" in text
+    assert "nothing restarts" not in text
+
+
+@pytest.mark.parametrize(
+    ("owing", "last_seen", "may_be_waiting"),
+    [("n1", None, True), ("n1", (1, 1), False), ("n1", (0, 9), True), ("c1", None, False)],
+)
+def test_a_queried_server_may_be_waiting_for_a_change_that_it_was_not_seen_to_start(
+    owing, last_seen, may_be_waiting
+):
+    content, replace = found(mic_world.World(), ()).best.content, msgspec.structs.replace
+    document = builders.modify(lambda _plain: None)
+    change = objects.PendingChange(1, objects.RestartConditions("22:00-05:00"))
+    pending = (restarts.with_servers(change, {owing}, sorted(document.servers)),)
+    target = replace(content.target.content, window=objects.RestartPolicy("", pending=pending))
+    admission = types.SimpleNamespace(content=types.SimpleNamespace(server_id=A, name="n1", site="north"))
+    content = replace(content, target=replace(content.target, content=target))
+    reply = fleet_query.QueryResult("n1", content, model.canonical(document), admission)
+    seen = {A: names.Version(*last_seen)} if last_seen else {}
+    assert recovery._config_of_queried_server(reply, seen).may_be_waiting is may_be_waiting
