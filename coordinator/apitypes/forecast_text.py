@@ -48,7 +48,13 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
     """Yield a line for each group of restarts, under a heading for its time and place, and then the notes. With
     `full`, no list is shortened.
     """
-    groups = [group for group in prediction.restarts if _is_informative(group)]
+    later = {site for group in prediction.restarts if group.when != forecast.NOW for site in group.sites}
+    groups = [
+        group
+        for group in prediction.restarts
+        # Otherwise, the later restart of an offline site would seem to be its next one.
+        if _is_informative(group) or (group.offline and group.waiting_revisions and later & {*group.sites})
+    ]
     scheduled = [group for group in groups if group.cause == forecast.WAITING]
     if full or len(scheduled) <= SCHEDULED_GROUPS:
         scheduled = []
@@ -159,11 +165,12 @@ def _format_strategy(group: forecast.Restarts) -> str:
 
 def _format_cause(group: forecast.Restarts, prediction: forecast.Forecast) -> str:
     waiting = _revisions(group.waiting_revisions, prediction) if group.waiting_revisions else ""
+    moves = "moves" if len(group.waiting_revisions) == 1 else "move"
     return {
         forecast.CHANGE: waiting and f"; takes along the waiting {waiting}",
         forecast.EARLY: f"; starts the waiting {waiting} ahead of the window",
         forecast.HANDOVER: "; to follow the active instance of a standby group",
-        forecast.RESCHEDULED: f"; the waiting {waiting} moves to the window {group.window}",
+        forecast.RESCHEDULED: f"; the waiting {waiting} {moves} to the window {group.window}",
     }.get(group.cause, f"; already scheduled{waiting and f' for {waiting}'}")
 
 

@@ -55,8 +55,12 @@ class Replica(msgspec.Struct, frozen=True):
     is_installed: bool = True
     """False if the replica's server has never connected. Such a replica matters only to its own site."""
     is_in_maintenance: bool = False
+    is_unassigned: bool = False
+    """Whether the replica's server has joined, but is not in the active document."""
 
     def __str__(self) -> str:
+        if self.is_unassigned:
+            return f"{self.role} on {self.server} (not started yet)"
         if self.is_in_maintenance:
             return f"{self.role} on {self.server} (in maintenance)"
         absence = " (offline)" if self.is_installed else " (not installed)"

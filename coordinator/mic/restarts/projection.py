@@ -67,6 +67,11 @@ class Timing(msgspec.Struct, frozen=True, gc=False):
     stage_number: int = 0
 
     @property
+    def delays_fix(self) -> bool:
+        """Whether the restart waits for something that an urgent fix alone would not wait for."""
+        return bool(self.window) if self.when == forecast.FREEZE else self.when != forecast.NOW
+
+    @property
     def order(self) -> tuple[object, ...]:
         return (
             self.when == forecast.ROLLOUT,
@@ -343,12 +348,57 @@ class RestartPredictor:
         before: TargetInterpreter,
         after: TargetInterpreter,
         staged: StagedRevision | None,
+        sites_without_fix: Collection[names.SiteName] = (),
     ) -> None:
+        """`sites_without_fix` are the sites that cannot start an urgent fix apart from a later change."""
+        self._sites_without_fix = sites_without_fix
         self._revisions, self._before, self._after, self._staged = revisions, before, after, staged
         steps = () if staged is None else staged.record.steps
         self._stages = {server: index for index, step in enumerate(steps) for server in step.servers}
 
     def restarts(self, server: Server) -> Iterator[Restart]:
+        """Yield a server's restarts. An urgent fix that the server owes does not wait for a later window or stage."""
+        found = list(self._switches(server))
+        fix = self._owed_fix(server) if any(one.timing.delays_fix for one in found) else 0
+        carrying = [one for one in found if fix in one.waiting_revisions]
+        if carrying and all(one.timing.delays_fix for one in carrying):
+            yield from self._start_of_fix(server, fix, carrying[0])
+        for one in found:
+            yield self._without_fix(one, fix) if one in carrying and one.timing.delays_fix else one
+
+    def _owed_fix(self, server: Server) -> int:
+        """Return the newest urgent revision that a server owes both before and after the change, or 0."""
+        if server.site in self._sites_without_fix:
+            return 0
+        fixes = []
+        for target in (self._before, self._after):
+            changes = target.changes(server, target.revision(server))
+            count = restarts.urgent_prefix_length(changes)
+            fixes.append(changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0)
+        return min(fixes)
+
+    def _start_of_fix(self, server: Server, fix: int, later: Restart) -> Iterator[Restart]:
+        """Yield the restart for a fix alone. The server skips it if the `later` restart is due when the fix arrives."""
+        # The document of a fix is named by the target only if the server owes a later change too.
+        revision = fix if fix in self._revisions.digests else self._before.revision(server)
+        if programs := self._revisions.programs(server, server.runs, revision):
+            timing = self._after.timing(server, fix, self._revisions.document(revision))
+            yield Restart(
+                server,
+                _mark_uncertain(programs),
+                timing,
+                forecast.WAITING,
+                *self._after.conditions(server, fix),
+                is_changed=False,
+                waiting_revisions=tuple(number for number in later.waiting_revisions if number <= fix),
+            )
+
+    def _without_fix(self, restart: Restart, fix: int) -> Restart:
+        remaining = tuple(number for number in restart.waiting_revisions if number > fix)
+        cause = restart.cause if remaining or restart.cause == forecast.CHANGE else forecast.WAITING
+        return msgspec.structs.replace(restart, waiting_revisions=remaining, cause=cause)
+
+    def _switches(self, server: Server) -> Iterator[Restart]:
         """Yield a server's restart under the committed target, and its restart for a revision that follows in a stage."""
         wanted, staged = self._after.revision(server), self._staged
         own = self._revisions.programs(server, self._before.revision(server), wanted)
@@ -370,6 +420,9 @@ class RestartPredictor:
             return
         if first is not None and not staged.is_prompt:  # its time may come before the stage does
             yield msgspec.structs.replace(first, programs=_mark_uncertain(first.programs))
+            if later is not None and later.cause == forecast.RESCHEDULED and not staged.is_new:
+                release = staged.record.first_version.revision  # whose window the change leaves as it is
+                later = msgspec.structs.replace(later, cause=forecast.WAITING, waiting_revisions=(release,))
         if later is not None:
             yield self._in_stage(later, staged)
 
@@ -400,12 +453,23 @@ class RestartPredictor:
             return None
         restart = self._switch(server, target, wanted, programs, is_own=bool(own))
         numbers = {one.revision for one in self._before.changes(server, expected) if not one.withdrawn}
+        cause, numbers = _cause(server, own, earlier, restart.timing), numbers or {expected}
+        if cause == forecast.CHANGE and self._is_withdrawn(expected):
+            numbers = {number for number in numbers if number <= self._before.target.active.revision}
         return msgspec.structs.replace(
             restart,
-            cause=_cause(server, own, earlier, restart.timing),
+            cause=cause,
             is_changed=_changes_roles(own),
-            waiting_revisions=tuple(sorted(numbers or {expected})),
+            waiting_revisions=tuple(sorted(numbers)),
             earlier_window=earlier.window,
+        )
+
+    def _is_withdrawn(self, revision: int) -> bool:
+        """Return whether a revision is staged before the change, and the change neither activates nor continues it."""
+        is_continued = self._staged is not None and not self._staged.is_new
+        return (
+            self._before.target.active.revision < revision != self._after.target.active.revision
+            and not is_continued
         )
 
     def _switch(

@@ -74,6 +74,7 @@ def list_replicas(
     """
     view, record = ctx.convergence, ctx.state.latest_rollout.in_progress
     ids = {entry.name: server for server, entry in view.targets.items()} if sets else {}
+    joined = membership.by_name(ctx.state.content) if sets else {}
     skipped, result = frozenset(record.skipped if record else ()), list[restart_gate.Replica]()
     for name, roles in expanded.by_server.items() if sets else ():
         if (server := ids.get(name)) in skipped:
@@ -92,6 +93,7 @@ def list_replicas(
                     _Health.OFFLINE if is_missing else state,
                     is_installed,
                     server in view.in_maintenance,
+                    is_unassigned=server is None and name in joined,
                 )
                 for one in _replica_sets_of(expanded, role)
                 if one in sets and role.running

@@ -169,8 +169,10 @@ async def _restarts(
         if state not in {activity.ACTIVE, activity.UNKNOWN}
     }
 
+    sites_without_fix = urgent_fixes.undeliverable_sites(ctx, after)
+
     def project() -> list[projection.Restart]:
-        projected = projection.RestartPredictor(revisions, old, new, staged)
+        projected = projection.RestartPredictor(revisions, old, new, staged, sites_without_fix)
         found = [restart for server in servers for restart in projected.restarts(server)]
         found += (restart for one in joining for restart in projected.after_joining(*one))
         if starts_migration:
@@ -282,7 +284,9 @@ async def _load(
     targets = (_target(before), _target(after))
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
     revisions.digests |= {number: before.records[number].digest for number in {one.runs for one in servers}}
-    revisions.digests |= {pointer.revision: pointer.digest for pointer in pointers}
+    revisions.digests |= {
+        pointer.revision: pointer.digest for pointer in (*effective.earlier_revisions(targets[0]), *pointers)
+    }
     if (recent := ctx.component(_RevisionCache).revisions) is not None:
         revisions.reuse(recent)
     prepared = after.prepared
