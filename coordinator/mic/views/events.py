@@ -18,7 +18,7 @@ from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, long_poll, program_output, release_names, rollout
 from coordinator.mic.state import event_log
-from coordinator.mic.views import status
+from coordinator.mic.views import event_applications, status
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import by_application, messages
 
@@ -36,6 +36,7 @@ async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
         rest_s = journal_state.looked + POLL_INTERVAL_S - ctx.clock.monotonic()
         if journal_state.seen >= 0 and rest_s > 0:
             await anyio.sleep(rest_s)
+        await event_applications.load_recovery(ctx)
         journal_state.seen, journal_state.looked = long_poll.index(ctx), ctx.clock.monotonic()
         journal_state.journal.record_snapshot(*take_snapshot(ctx))
     return journal_state.journal
@@ -85,7 +86,7 @@ def take_snapshot(
     if current.document.applications:
         snapshot = msgspec.structs.replace(
             snapshot,
-            revision_applications={one.version: one.applications for one in current.rollouts.values()},
+            revision_applications=event_applications.by_revision(ctx),
             server_applications={server: _affected_applications(ctx, server) for server in reasons},
         )
     return snapshot, reasons

@@ -16,7 +16,7 @@ from coordinator.mic.config import revision_changes, revision_traces
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.state import kept_events, keys, records
-from coordinator.mic.views import events, past_events
+from coordinator.mic.views import event_applications, events, past_events
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, versions
 from coordinator.store import commands
@@ -207,6 +207,7 @@ class Watcher:
         index, settled = ctx.convergence.index, ctx.settled
         log = await past_events.load_event_log(ctx)
         changes, trace = None, ""
+        await event_applications.load_recovery(ctx)
         if log.revision != ctx.state.version:
             changes = await revision_changes.load_summary(ctx, ctx.state.version.revision)
             trace = await revision_traces.trace_id_of(ctx, ctx.state.version.revision)
