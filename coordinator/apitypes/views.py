@@ -174,6 +174,12 @@ class RolesView(msgspec.Struct, frozen=True):
     """The site and server names in the request that match nothing, as in `site=nroth`."""
     application: str | msgspec.UnsetType = msgspec.UNSET
     """The application that the request named, which confirms that the response is limited to that application."""
+    removed: tuple[RoleRow, ...] = ()
+    """The matching roles that the active document has removed from a server, and that still run there. Only the last
+    page lists them, and they are not in `total` or `counts`.
+    """
+    removed_left_out: int = 0
+    """How many more such roles there are."""
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -129,7 +129,9 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     whole = fleet.fetch_all_pages(console.client(), "roles", selector, {"type": kind})
     view = msgspec.convert({**whole, "next": ""}, views.RolesView)
     wide, has_groups = form == "wide", any(item.group for item in view.roles)
-    has_changes = any(item.progress in {conditions.SCHEDULED, conditions.CHANGING} for item in view.roles)
+    listed = view.roles if form == "name" else (*view.roles, *view.removed)
+    has_changes = any(item.progress in {conditions.SCHEDULED, conditions.CHANGING} for item in listed)
+    has_artifacts = bool(view.artifacts) or any(item.artifacts for item in view.removed)
     rows = [
         (
             item.role,
@@ -139,11 +141,11 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             item.site,
             item.server,
             *([item.node] if wide else ()),
-            *([", ".join(item.artifacts)] if view.artifacts else ()),
+            *([", ".join(item.artifacts)] if has_artifacts else ()),
             *([_group_cell(item)] if has_groups else ()),
             _reason(item),
         )
-        for item in view.roles
+        for item in listed
     ]
     head = (
         "ROLE",
@@ -153,26 +155,32 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
         "SITE",
         "SERVER",
         *(["NODE"] if wide else ()),
-        *(["ARTIFACTS"] if view.artifacts else ()),
+        *(["ARTIFACTS"] if has_artifacts else ()),
         *(["GROUP"] if has_groups else ()),
         "REASON",
     )
     _print(console, form, whole, (head, rows))
     if form in {"table", "wide"}:
-        for name in view.counts:
-            counts = collections.Counter(
-                condition_text.role_state(row) for row in view.roles if row.type == name
-            )
-            console.message(f"{name}: {format_counts(counts)}")
-        if view.artifacts:
-            console.message(artifact_text.versions(view.artifacts))
-        for group in dict.fromkeys(item.group for item in view.roles if item.group):
-            if wide or group.state != group_states.PROTECTED:
-                console.message(session.clean(f"group {group.group}: {group.summary}"))
+        _print_role_totals(console, view, wide=wide)
     empty_list.report_unknown_names(console, console.client(), selector, is_empty=not rows)
     if kind and (not rows or "," in kind):
         empty_list.report_unused_role_type(console, console.client(), kind)
     return exits.Exit.OK
+
+
+def _print_role_totals(console: session.Session, view: views.RolesView, *, wide: bool) -> None:
+    for name in view.counts:
+        counts = collections.Counter(condition_text.role_state(row) for row in view.roles if row.type == name)
+        console.message(f"{name}: {format_counts(counts)}")
+    if view.artifacts:
+        console.message(artifact_text.versions(view.artifacts))
+    for group in dict.fromkeys(item.group for item in view.roles if item.group):
+        if wide or group.state != group_states.PROTECTED:
+            console.message(session.clean(f"group {group.group}: {group.summary}"))
+    if view.removed_left_out:
+        console.message(
+            f"not listed: {wording.count(view.removed_left_out, 'more removed role')}; use --site"
+        )
 
 
 def _reason(row: views.RoleRow) -> str:

@@ -135,11 +135,17 @@ async def load_revisions(ctx: context.RequestContext) -> None:
     wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}
     loaded = {}
     for revision in wanted - {ctx.state.version.revision}:
-        if revision in cache.expanded:
-            loaded[revision] = cache.expanded[revision]
-        elif (document := await ctx.document(revision)) is not None:
-            loaded[revision] = expansion.expand(document)
+        if (expanded := await expanded_revision(ctx, revision)) is not None:
+            loaded[revision] = expanded
     cache.expanded = loaded
+
+
+async def expanded_revision(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
+    """Return the document of a revision, or None if it is no longer stored."""
+    if (cached := ctx.component(_Revisions).expanded.get(revision)) is not None:
+        return cached
+    document = await ctx.document(revision)
+    return None if document is None else expansion.expand(document)
 
 
 def _next_revision(ctx: context.RequestContext) -> int:

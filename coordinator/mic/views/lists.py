@@ -20,7 +20,7 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, tracks, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
-from coordinator.mic.views import machines, placement_index, site_details, status
+from coordinator.mic.views import machines, placement_index, removed_roles, site_details, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, name_lists
@@ -233,15 +233,21 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
     page = tuple(_with_failed_run(ctx, _with_standby_group(ctx, row)) for row in page)
+    version, unmatched = ctx.state.version, _unmatched_selectors(ctx, caller, request)
+    visible_sites = visibility.sites(ctx, caller.person)
+    removed = [] if next_cursor else await removed_roles.rows(ctx, _selector(request), visible_sites)
+    removed = [row for row in removed if name_lists.passes_filter(request.type, row.type)]
     return views.RolesView(
-        ctx.state.version,
+        version,
         total,
         counted,
         page,
         next_cursor,
         versions,
-        _unmatched_selectors(ctx, caller, request),
+        unmatched,
         request.application or msgspec.UNSET,
+        tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in removed[:PAGE]),
+        len(removed[PAGE:]),
     )
 
 

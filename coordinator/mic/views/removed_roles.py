@@ -1,0 +1,84 @@
+"""Finds the roles that the active document has removed from a server, and that run until the server may stop them."""
+
+from collections.abc import Collection, Iterator
+
+from coordinator import errors, names
+from coordinator.apitypes import views
+from coordinator.config import applications, expansion, selection, topology
+from coordinator.mic.request import context, health
+from coordinator.propagation import role_states
+from coordinator.propagation.protocol import by_application
+from coordinator.support import conditions
+
+REASON = "removed from this server; it runs until the change starts there"
+
+
+async def rows(
+    ctx: context.RequestContext,
+    selector: selection.Selector,
+    visible_sites: Collection[names.SiteName] | None,
+) -> list[views.RoleRow]:
+    """Return the removed roles that a selector matches, sorted by site, server and name."""
+    view, result = ctx.convergence, list[views.RoleRow]()
+    by_version: dict[names.Version, list[names.ServerId]] = {}
+    for server in view.targets:
+        ack = view.facts[server].report
+        if ack is None or health.server_condition(ctx, server).progress != conditions.SCHEDULED:
+            continue
+        for version in by_application.versions(ack):
+            if version < ctx.state.version:
+                by_version.setdefault(version, []).append(server)
+    for version, servers in by_version.items():
+        if (running := await health.expanded_revision(ctx, version.revision)) is None:
+            continue
+        try:
+            selected = selection.select(running, selector, visible_sites)
+        except errors.NotFoundError:  # the label or the template is newer than this revision
+            continue
+        result += (
+            row
+            for server in servers
+            if server in view.targets and view.targets[server].name in selected.servers
+            for row in _rows_of_server(ctx, server, version, running)
+            if selected.roles is None or row.role in selected.roles
+        )
+    return sorted(result, key=lambda row: (row.site, row.server, row.role))
+
+
+def _rows_of_server(
+    ctx: context.RequestContext, server: names.ServerId, version: names.Version, running: expansion.Expanded
+) -> Iterator[views.RoleRow]:
+    entry, facts, active = ctx.convergence.targets[server], ctx.convergence.facts[server], ctx.state.expanded
+    kept = {placed.identity for placed in active.by_server.get(entry.name, ()) if placed.running}
+    removed = {
+        placed.name: placed
+        for placed in running.by_server.get(entry.name, ())
+        if placed.running and placed.identity not in kept
+    }
+    record = ctx.state.records.get(version.revision)
+    if not removed or facts.report is None or record is None:
+        return
+    condition = health.server_condition(ctx, server)
+    for node in topology.nodes(running, entry.name):
+        for placed in (removed[role.name] for role in node.roles if role.name in removed):
+            owner = applications.owner(running.document, active.document, placed)
+            ack = by_application.ack_for_applications(facts.report, (owner,))
+            if (ack.version, ack.digest) != (version, record.digest):
+                continue
+            problem = next((one for one in ack.roles if one.role == placed.name), None)
+            state = conditions.HEALTHY if role_states.lists_all_problems(ack) else condition.health
+            yield views.RoleRow(
+                placed.name,
+                placed.type,
+                node.name,
+                entry.name,
+                entry.site,
+                str(facts.sync) if problem is None else role_states.from_ack(problem).value,
+                REASON,
+                template=running.document.roles[placed.name].like or "",
+                revision=str(version),
+                online=bool(facts.links),
+                **condition._replace(
+                    health=state if problem is None else role_states.health(problem)
+                )._asdict(),
+            )
