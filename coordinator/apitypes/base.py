@@ -326,6 +326,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     """All unfinished releases, if `change` is set."""
     first_revision: int = 0
     """The revision with which the release began, if other changes have since given the release this revision."""
+    staged: int = 0
+    """How many servers are not counted in `asked`, because a staged rollout has assigned them a later revision."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):
@@ -608,6 +610,8 @@ class RevisionView(msgspec.Struct, frozen=True):
     """The later revision with which this revision's staged rollout became active, because other changes had passed it."""
     outcome_of: int = 0
     """The earlier release that this revision contains, if `outcome` is the outcome of that release."""
+    replaced: bool = False
+    """Whether `outcome` is `aborted` because a later change has replaced the release."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

@@ -11,7 +11,8 @@ import { table } from "./table.js";
 import { badge, releaseNumber, time } from "./words.js";
 
 // A superseded revision shows only the outcome of its rollout, if the rollout had one.
-function stateOf({ state, outcome, continues_in: later, outcome_of: other }) {
+function stateOf({ state, outcome, continues_in: later, outcome_of: other, replaced }) {
+  if (replaced && outcome === "aborted") return [badge(state), h("small", {}, " replaced")];
   if (later) return [badge("prepared"), " ", badge(outcome)];
   if (other && ["aborted", "reverted"].includes(outcome)) return [badge(state), h("small", {}, ` revision ${other} ${outcome}`)];
   if (state === "superseded") return badge(outcome && outcome !== "running" ? outcome : state);

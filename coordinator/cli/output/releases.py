@@ -39,7 +39,8 @@ def number_of(revision: base.RevisionView) -> int:
 def format_outcome(revision: base.RevisionView) -> str:
     """Format the outcome of a revision. A change that has passed an undone release was not undone for that reason."""
     is_foreign = revision.outcome_of and revision.outcome in {"aborted", "reverted"}
-    return f"revision {revision.outcome_of} {revision.outcome}" if is_foreign else revision.outcome
+    outcome = "replaced" if revision.replaced and revision.outcome == "aborted" else revision.outcome
+    return f"revision {revision.outcome_of} {outcome}" if is_foreign else outcome
 
 
 def table(console: session.Session, releases: Sequence[stages.Release]) -> list[str]:

@@ -40,10 +40,11 @@ def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
     the last step.
     """
     took_ms = _took_ms(view) if took_s is None else took_s * 1000
+    staged = f", {view.staged} more in a staged rollout" if view.staged else ""
     line = (
         f"{view.state}: revision {view.first_revision or view.version.revision}, {printing.count(view.sites, 'site')}, "
-        f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
-        f"({format_counts(view)})"
+        f"{printing.count(view.asked + view.staged, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
+        f"({format_counts(view)}{staged})"
     )
     if view.state in {"failed", "running", "aborted"} and view.blocking:
         line += f"; {_format_blockers(view, wording.NAMES_LISTED)}"

@@ -203,6 +203,7 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         continues_in=staged.version.revision if staged else 0,
         first_revision=release_names.first_revision(ctx, record.revision),
         activated_as=release_names.activated_as(ctx, record.revision),
+        replaced=any(one.is_replaced for one in ctx.state.rollouts.values() if one.version == version),
         outcome_of=max(
             (one.outcome_of for one in ctx.state.rollouts.values() if one.version == version), default=0
         ),

@@ -64,6 +64,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """The revision with which the release began, if other changes have since given the release this revision."""
     outcome_of: int = 0
     """If this revision has passed a rollout, and `overtaken` is the outcome of that rollout, its first revision."""
+    is_replaced: bool = False
+    """Whether the revision's staged release was aborted because a later change replaced it."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -447,7 +447,7 @@ def supersede(
         return
     is_prepared = bool(record.steps) and not record.activated
     if is_prepared and (successor is None or successor.digest != record.steps[0].digest):
-        txn.record_outcome(record, ABORTED)
+        txn.record_outcome(record, ABORTED, is_replaced=True)
     elif record.activated and record.awaits_confirmation and successor is not None:
         txn.record_outcome(record, history.REVERTED)
     if is_prepared:

@@ -429,7 +429,9 @@ class Transaction:
         if rewritten := {entry.id: entry for entry in entries}:
             self._update(rollouts={**self.state.rollouts, **rewritten})
 
-    def record_outcome(self, record: rollout_record.Record, outcome: str) -> None:
+    def record_outcome(
+        self, record: rollout_record.Record, outcome: str, *, is_replaced: bool = False
+    ) -> None:
         """Note in the history that the revision of a rollout was aborted, failed or reverted."""
         entry = next((item for item in self.state.rollouts.values() if item.version == record.version), None)
         if entry is None:
@@ -446,7 +448,8 @@ class Transaction:
             )
         elif not (record.activated or record.first_revision):  # its own revision may carry other releases too
             entry = msgspec.structs.replace(entry, first_revision=0)
-        self._rewrite_history(history_entries.with_outcome(self.state, record, entry, outcome))
+        entries = history_entries.with_outcome(self.state, record, entry, outcome)
+        self._rewrite_history(msgspec.structs.replace(one, is_replaced=is_replaced) for one in entries)
 
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""
