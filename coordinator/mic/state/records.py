@@ -11,6 +11,9 @@ from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation import convergence
 
+RECOVERY_AUTHOR = "store recover"
+"""The author of the history entry with which a recovery begins a generation."""
+
 
 class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """The history entry for one activation of a revision. The entry identifies the request, and gets the result

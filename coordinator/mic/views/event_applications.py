@@ -8,7 +8,6 @@ from coordinator import names
 from coordinator.config import application_parts
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
-from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import records
 
 
@@ -29,7 +28,7 @@ async def load_recovery(ctx: context.RequestContext) -> None:
     """Work out the applications of the active revision, if a recovery has issued it."""
     state, recovered = ctx.state, ctx.component(_Recovered)
     entry = state.rollouts.get(state.rollout)
-    if entry is None or entry.author != recovered_limits.AUTHOR or entry.version in recovered:
+    if entry is None or entry.author != records.RECOVERY_AUTHOR or entry.version in recovered:
         return
     earlier = [one for one in tracks.history_of_applications(state, ()) if one.version < entry.version]
     is_known = bool(earlier and state.document.applications)

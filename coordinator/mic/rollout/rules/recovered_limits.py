@@ -15,7 +15,7 @@ from coordinator.mic.state import holds, records
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import by_application, effective, objects, restarts
 
-AUTHOR = "store recover"
+AUTHOR = records.RECOVERY_AUTHOR
 _REASON = "a freeze from before the recovery"
 _EARLIER_GENERATION = 0
 """The revision that a server counts as running while its revision dates from before a recovery."""
