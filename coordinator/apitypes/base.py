@@ -327,7 +327,7 @@ class RolloutView(msgspec.Struct, frozen=True):
     first_revision: int = 0
     """The revision with which the release began, if other changes have since given the release this revision."""
     staged: int = 0
-    """How many servers are not counted in `asked`, because a staged rollout has assigned them a later revision."""
+    """How many servers the other counts omit, because a staged rollout has assigned them a later revision."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):

@@ -123,6 +123,11 @@ class ExpectedRevisions:
         """Return a rollout summary for the servers that a staged rollout has already reached."""
         return sync_states.summary(self._counts, self._reachable, len(self._ahead))
 
+    @property
+    def reached_count(self) -> int:
+        """The number of servers that a staged rollout has reached, which `unreached_servers_summary` omits."""
+        return len(self._ahead)
+
     def unreached_servers_summary(
         self, counts: Mapping[sync_states.ServerSyncState, int], reachable: int, asked: int
     ) -> sync_states.Summary:

@@ -110,7 +110,7 @@ def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.Rol
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
         first_revision=now.first_revision,
-        staged=len(ctx.convergence.targets) - now.asked if request_rollout.is_active(ctx, held) else 0,
+        staged=ctx.convergence.expected.reached_count if request_rollout.is_active(ctx, held) else 0,
         scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
         interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),

@@ -132,6 +132,17 @@ def test_an_empty_list_names_the_type_that_was_meant(cli: terminal.Terminal) -> 
     assert done.stderr == "there is no role of the type Proces\n  hint: did you mean 'process'?\n"
 
 
+def test_the_table_of_roles_includes_a_removed_role_that_still_runs(cli: terminal.Terminal) -> None:
+    view = fake_mic.GOOD[Verb.ROLES]
+    row = msgspec.structs.replace(view.roles[0], role="signs", progress="scheduled", artifacts=("signs/4",))
+    cli.system.answers[Verb.ROLES] = msgspec.structs.replace(
+        view, roles=(), counts={}, removed=(row,), removed_left_out=2
+    )
+    done = cli.run("roles")
+    assert {"signs", "scheduled", "signs/4"} <= set(done.out.splitlines()[1].split())
+    assert "2 more removed roles" in done.stderr
+
+
 def test_logs_take_a_pattern_as_restart_does(cli: terminal.Terminal) -> None:
     cli.run("logs", "*")
     requests = [request.role for verb, request in cli.system.requests if verb is Verb.LOG]
