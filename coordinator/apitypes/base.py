@@ -189,7 +189,7 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     to: int = 0
     """The revision to roll back to. 0 means the last revision that is known to work, which `HistoryView.back`
-    reports. If the last release is still staged, a rollback to the active revision withdraws that release.
+    reports. If an application's last release is still staged, its rollback to the active revision withdraws that release.
     """
     if_revision: int = 0
     """Proceed only if this is the active revision. 0 accepts any revision."""

@@ -149,7 +149,7 @@ async def history(
 async def _rollback_revision(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback of the document or of the view's application restores by default, or 0."""
     if not ctx.track:
-        return await section_history.document_revision_to_restore(ctx)
+        return rollout.default_rollback_revision(ctx)
     try:
         return await section_history.revision_to_restore(ctx.root, ctx.track)
     except (errors.NotFoundError, errors.RefusedError):

@@ -40,8 +40,8 @@ async def _recompiled_applications(ctx: context.RequestContext, old: int, new: i
 
 
 async def staged_release_to_undo(ctx: context.RequestContext, application: str) -> tuple[str, Record] | None:
-    """Return the track and the record of the last release of an application, or of the whole document, if that release is
-    still staged. A rollback then withdraws the release, and leaves the active revision as it is.
+    """Return the track and the record of an application's last release, if that release is still staged. The rollback of
+    the application then withdraws the release, and leaves the active revision as it is.
     """
     staged = [
         (track, record)
@@ -58,7 +58,7 @@ async def _is_release_of(ctx: context.RequestContext, record: Record, applicatio
     """Return whether a staged rollout releases something that a rollback can restore, unlike a rotation or an upgrade. A
     joint release belongs to an application only if it edits the application's section.
     """
-    if application and application not in (record.applications or (application,)):
+    if application not in (record.applications or (application,)):
         return False
     active, staged = ctx.state.version.revision, record.version.revision
     has_sources = await _have_sources(ctx, active, staged)
@@ -69,9 +69,9 @@ async def _is_release_of(ctx: context.RequestContext, record: Record, applicatio
         if await plan.run_in_thread_if_large(ctx.state, secret_pins.rotated_versions, old, new):
             return False
     edited = await edited_sections(ctx, active, staged)
-    if application and len(record.applications) != 1:
+    if len(record.applications) != 1:
         return application in edited
-    if record.applications and not record.changes_shared_part:  # the revision may carry other releases too
+    if not record.changes_shared_part:  # the revision may carry other releases too
         edited &= set(record.applications) - {applications.DEFAULT}
     return bool(edited) or not has_sources
 
@@ -90,27 +90,14 @@ async def _has_been_passed(ctx: context.RequestContext, record: Record, applicat
     if start == active or ctx.state.records[start].digest == ctx.state.content.digest:
         return False
     edited = await edited_sections(ctx, start, active)
-    if application:
-        return application in edited and application in await _recompiled_applications(ctx, start, active)
-    return bool(edited) or not await _have_sources(ctx, start, active)
+    return application in edited and application in await _recompiled_applications(ctx, start, active)
 
 
-async def restores_active_state(ctx: context.RequestContext, application: str, revision: int) -> bool:
-    """Return whether a revision has the active document or, if an application is named, its active section."""
-    if (record := ctx.state.records.get(revision)) is None:
+async def has_active_section(ctx: context.RequestContext, application: str, revision: int) -> bool:
+    """Return whether a revision has the active section of an application."""
+    if revision not in ctx.state.records:
         return False
-    if not application:
-        return record.digest == ctx.state.content.digest
     return application not in await edited_sections(ctx, revision, ctx.state.version.revision)
-
-
-async def document_revision_to_restore(ctx: context.RequestContext) -> int:
-    """Return the revision whose document undoes the last change, or 0 if there is none."""
-    running, active = ctx.state.latest_rollout.in_progress, ctx.state.version
-    precedes_first_step = running is not None and running.migration is not None and running.base == active
-    if precedes_first_step or await staged_release_to_undo(ctx, ""):
-        return active.revision
-    return history.default_rollback_revision(ctx)
 
 
 async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:

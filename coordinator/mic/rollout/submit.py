@@ -24,6 +24,7 @@ from coordinator.mic.config import (
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context, idempotency, tracks
+from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import conditions, guards, shared_holds, shared_windows, team_limits
@@ -480,7 +481,7 @@ async def _document_from_history(
             message = change.message or f"rollback of {change.application} to revision {revision}"
             change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
         return change, await routing.with_section(ctx, change.application, change.source)
-    revision = change.source.revision or await section_history.document_revision_to_restore(ctx)
+    revision = change.source.revision or history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
     message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)

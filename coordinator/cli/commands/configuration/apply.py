@@ -148,7 +148,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
 
     A rollback ignores the stages and the maintenance window of the document. By default, it starts now at every site,
     together with the waiting changes of the same applications. Use --urgent to start it now, only where it applies, or
-    --window to schedule it. If the last release is still staged, the rollback withdraws only that release.
+    --window to schedule it. With --app, if the last release is still staged, the rollback withdraws only that release.
 
     Failed replicas restart immediately. Healthy replicas restart in turn if the document or the undone change has
     stages, a window or a value for --keep.

@@ -60,7 +60,7 @@ async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
-    if change.is_rollback and (part := await _part_withdrawing_release(ctx, change)):
+    if change.is_rollback and change.application and (part := await _part_withdrawing_release(ctx, change)):
         return [part]
     result = await _divide(ctx, caller, change, requested)
     omitted = await _omitted_staged_releases(ctx, change, requested, result)
@@ -122,9 +122,9 @@ def _sections_of(ctx: context.RequestContext, record: Record) -> frozenset[str]:
 async def _part_withdrawing_release(
     ctx: context.RequestContext, change: request.ChangeRequest
 ) -> ReleasePart | None:
-    """Return the part for a rollback to the state before a staged release, if that release is the last one."""
+    """Return the part for an application's rollback to its active section, if its last release is still staged."""
     found = await section_history.staged_release_to_undo(ctx, change.application)
-    if found is None or not await section_history.restores_active_state(
+    if found is None or not await section_history.has_active_section(
         ctx, change.application, change.source.revision
     ):
         return None

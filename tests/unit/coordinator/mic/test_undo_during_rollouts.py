@@ -29,7 +29,7 @@ async def teams_at_version_2():
     return teams
 
 
-async def roll_back(teams, application="", **options):
+async def roll_back(teams, application, **options):
     """Do what the command does, which takes the revision from the history."""
     back = (await teams.answer(Verb.HISTORY, base.History(application=application)))["back"]
     result = await teams.ask(Verb.ROLLBACK, base.Rollback(application=application, to=back, **options))
@@ -50,13 +50,12 @@ def taken_along(response):
 
 
 @pytest.mark.parametrize("options", OPTIONS, ids=str)
-@pytest.mark.parametrize("application", ["shop", ""])
-async def test_a_rollback_withdraws_only_the_staged_release_that_came_last(application, options):
+async def test_a_rollback_withdraws_only_the_staged_release_that_came_last(options):
     teams = await teams_at_version_2()
     await teams.change(source("2", "3", STAGED), 4)
     release = (await teams.change(source("3", "3", STAGED), 4, application="shop"))["version"][1]
     assert both(teams) == ("3 2", "3 2")
-    code, response = await roll_back(teams, application, **options)
+    code, response = await roll_back(teams, "shop", **options)
     assert (code, response["unchanged"], response["warnings"]) == ("", False, [])
     assert undo_notes(response) == [f"undoes revision {release} by admin"]
     assert (both(teams), await teams.releases()) == (("2 2", "3 2"), [("signs", "running")])
@@ -97,35 +96,32 @@ async def test_a_rollback_does_not_withdraw_a_release_immediately_if_it_asks_for
     assert (code, len(response["warnings"]), both(teams)) == ("", 1, ("2 2", "2 2"))
 
 
-@pytest.mark.parametrize("application", ["shop", ""])
-async def test_an_urgent_rollback_undoes_the_hotfix_that_has_passed_a_staged_release(application):
+async def test_an_urgent_rollback_undoes_the_hotfix_that_has_passed_a_staged_release():
     teams = await teams_at_version_2()
     await teams.change(source("3", "2", STAGED), 4)
     await teams.change(source("3", "2", STAGED, pin("south", "fix")), 4, urgent=True)
     assert teams.versions("shop") == "3 fix"
-    assert (await roll_back(teams, application, urgent=True))[0] == ""
+    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
     assert (teams.versions("shop"), await teams.releases()) == ("3 2", [("shop", "running")])
-    assert (await roll_back(teams, application, urgent=True))[0] == ""
+    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
     assert (teams.versions("shop"), await teams.releases()) == ("2 2", [])
 
 
-@pytest.mark.parametrize("application", ["shop", ""])
-async def test_a_pin_that_alters_only_the_staged_release_does_not_send_a_rollback_further_back(application):
+async def test_a_pin_that_alters_only_the_staged_release_does_not_send_a_rollback_further_back():
     teams = await teams_at_version_2()
     await teams.change(source("3", "2", STAGED), 4)
     await teams.change(source("3", "2", STAGED, pin("south", "2")), 4, urgent=True)
-    assert (await roll_back(teams, application, replace=True))[0] == ""
+    assert (await roll_back(teams, "shop", replace=True))[0] == ""
     assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
 
 
 @pytest.mark.parametrize("options", OPTIONS[1:], ids=str)
-@pytest.mark.parametrize("application", ["shop", ""])
-async def test_a_rollback_withdraws_only_a_staged_joint_release(application, options):
+async def test_a_rollback_withdraws_only_a_staged_joint_release(options):
     teams = await teams_at_version_2()
     await teams.change(source("3", "2", STAGED, REGION))
     assert await teams.releases() == [("shop signs", "running")]
-    assert (await roll_back(teams, application))[0] == "conflict"
-    code, response = await roll_back(teams, application, **options)
+    assert (await roll_back(teams, "shop"))[0] == "conflict"
+    code, response = await roll_back(teams, "shop", **options)
     assert (code, undo_notes(response)[0].endswith("for shop, signs")) == ("", True)
     assert (both(teams), teams.versions("signs", 2), await teams.releases()) == (("2 2", "2 2"), "eu eu", [])
 
@@ -139,16 +135,22 @@ async def test_a_staged_change_of_a_shared_value_is_not_the_last_release_of_an_a
     assert (both(teams), teams.versions("signs", 2)) == (("1 1", "2 2"), "us eu")
 
 
-@pytest.mark.parametrize("options", OPTIONS[1:], ids=str)
-async def test_a_rollback_without_applications_withdraws_only_the_staged_release(options):
+async def test_an_urgent_rollback_of_the_whole_document_undoes_the_active_change_and_passes_a_staged_release():
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED), 4)
+    assert (await roll_back(teams, "", urgent=True))[0] == ""
+    assert (both(teams), await teams.releases()) == (("3 2", "1 1"), [("shop", "running")])
+
+
+async def test_a_rollback_that_replaces_a_staged_release_says_that_it_undoes_both_changes():
     chain = await branches.Chain().open()
     await chain.change(document("v2"), 10)
     await chain.change(document("v3"), 14, stages=("site:a", "rest"), stage_s=600.0)
-    assert chain.versions().startswith("v3")
     assert (await chain.ask(Verb.ROLLBACK, base.Rollback()))[0] == "conflict"
-    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(**options)))[0] == ""
+    code, response = await chain.ask(Verb.ROLLBACK, base.Rollback(replace=True))
+    assert (code, [note.startswith("also undoes") for note in undo_notes(response)]) == ("", [False, True])
     await chain.run(20)
-    assert chain.versions() == "v2 v2 v2 v2 v2 v2"
+    assert chain.versions() == "v1 v1 v1 v1 v1 v1"
 
 
 # --- replacing an unconfirmed change ----------------------------------------------------------------------------------
