@@ -358,7 +358,6 @@ async def test_a_forecast_names_a_staged_release_by_its_own_message_while_anothe
     teams = await two_teams.Teams().open(source("1", "1", both))
     await teams.change(source("2", "1", both), message="shop 2", **SHOP)
     await teams.change(source("2", "2", both), message="signs 2", application="signs")
-    planned = await teams.answer(
-        Verb.PLAN, base.Plan(source=two_teams.files(source("3", "2", both)), replace=True, **SHOP)
-    )
+    pinned = source("2", "2", both, settings(shop={"sites": {"south": {"variables": {"shop": "0"}}}}))
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(pinned), **SHOP))
     assert list(planned["forecast"]["messages"].values()) == ["shop 2"]
