@@ -237,6 +237,8 @@ def programs(document, secrets):
             rest += [(names.get(one), document["servers"][placed[one][1]]["interfaces"]) for one in databases]
         if "SHOP_PORT" in role.get("params", {}).get("environment", {}):
             rest += [shop_port(document), *map(names.get, roles_like(document, "shop", site))]
+        if role["like"] == "sign" and teams.SIGNS in teams.declared(document):
+            rest.append(document["templates"].get(teams.STEP))  # the sign starts after its step
         found[name] = (settings, json.dumps(rest, sort_keys=True))
     return found
 
