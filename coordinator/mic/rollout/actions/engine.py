@@ -311,7 +311,7 @@ async def overtake_rollout(
     on_canaries: tuple[diff.RoleChange, ...] = ()
     if amendment is not None:
         on_canaries = _changes_on_canaries(txn.ctx, record, amendment.difference, revision.difference)
-        record = strategy.without_canaries(txn.ctx, record, amendment.excluded)
+        record = strategy.without_canaries(txn.ctx, record, amendment.excluded, amendment.programs)
     await activate_without_rollout(
         txn, revision, policy, staged=0 if staged is None else old, on_canaries=on_canaries
     )

@@ -169,13 +169,17 @@ def _emptied_stage_notes(after: mic_state.State, proposal: request.Proposal) -> 
     old, new = proposal.running, after.latest_rollout.staged
     if proposal.amendment is None or old is None or new is None:
         return
-    for earlier, step, following in zip(old.steps, new.steps, new.steps[1:], strict=False):
-        if (
-            earlier.servers
-            and not step.servers
-            and rollout_record.Precondition.APPROVAL in following.preconditions
-        ):
-            yield f"no server of stage {step.stage} tests the release any more, so the rollout pauses before stage {following.stage}"
+    approval = rollout_record.Precondition.APPROVAL
+    for earlier, planned, step, following in zip(
+        old.steps, old.steps[1:], new.steps, new.steps[1:], strict=False
+    ):
+        if earlier.servers == step.servers or approval not in following.preconditions:
+            continue
+        outcome = f"so the rollout pauses before stage {following.stage}"
+        if not step.servers:
+            yield f"no server of stage {step.stage} tests the release any more, {outcome}"
+        elif approval not in planned.preconditions:
+            yield f"stage {step.stage} no longer tests every program of the release, {outcome}"
 
 
 def _auto_revert_notes(record: rollout_record.Record) -> Iterator[str]:

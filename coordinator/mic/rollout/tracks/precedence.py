@@ -8,7 +8,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.config import applications, expansion, model, release_labels, rollout_settings
+from coordinator.config import applications, expansion, model, release_labels, replica_sets, rollout_settings
 from coordinator.config.changes import diff
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, plan, secret_pins
@@ -179,9 +179,25 @@ async def describe_amendment(
     difference = await _difference(ctx, staged.document, later.document)
     if not (difference.roles or await pins.find_edits(staged.texts, staged.texts, later.texts)):
         return None
-    old = scopes.count_values_by_server(await _difference(ctx, ctx.state.document, staged.document))
+    release = await _difference(ctx, ctx.state.document, staged.document)
+    old = scopes.count_values_by_server(release)
     new = scopes.count_values_by_server(await _difference(ctx, now.document, later.document))
-    return request.Amendment(difference, frozenset(old - new))
+    return request.Amendment(
+        difference, frozenset(old - new), _replica_sets_by_server(ctx.state.expanded, release)
+    )
+
+
+def _replica_sets_by_server(
+    active: expansion.Expanded, difference: diff.Difference
+) -> dict[names.ServerName, frozenset[str]]:
+    """Return the replica sets whose roles a change alters on each server."""
+    result: dict[names.ServerName, frozenset[str]] = {}
+    for change in difference.roles:
+        placed = active.roles.get(change.role)
+        name = replica_sets.name_of(active, placed) if placed else change.template or f"role {change.role}"
+        for location in filter(None, (change.old, change.new)):
+            result[location.server] = result.get(location.server, frozenset()) | {name}
+    return result
 
 
 async def servers_waiting_for_pin(

@@ -2,6 +2,8 @@
 (`Proposal`).
 """
 
+from collections.abc import Mapping
+
 import msgspec
 
 from coordinator import errors, names
@@ -91,6 +93,8 @@ class Amendment(msgspec.Struct, frozen=True):
     """The difference between the old and the new document of the release."""
     excluded: frozenset[names.ServerName]
     """The servers that no longer get the whole release, so that they cannot test it."""
+    programs: Mapping[names.ServerName, frozenset[str]]
+    """The replica sets that the release has altered on each server so far."""
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
