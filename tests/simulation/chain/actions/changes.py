@@ -205,7 +205,7 @@ def see_rollout_through(world):
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the rollout does not end: {world.tiercast('rollout').output}")
         if rollout["state"] == "paused":
-            world.tiercast("rollout", "resume")
+            steer(world, "resume")
         elif rollout["state"] != "running" or world.records.broken_versions:
             return  # the operator aborts it
         elif rollout["waiting_for"] in {"window", "pilot"}:  # a skipped first stage still has its window

@@ -1,5 +1,8 @@
 """P2 and P12: a change with stages reaches the other servers only after a program of its first stage has become ready."""
 
+import math
+
+from tests.simulation.chain import document
 from tests.simulation.chain.promises import changes, windows
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -51,11 +54,36 @@ def check_overtaking(records, run):
     first = _first_stage(release)
     if not first or run.server in first or records.broken_versions or records.disturbed(release.at):
         return
-    if any(one.program == records.program and one.server in first for one in records.running()):
+    canaries = {
+        (one.role, one.server)
+        for one in records.runs
+        if one.program == records.program
+        and one.server in first
+        and _gets(release, one.role, one.server, version)
+    }
+    if canaries and not _is_approved_untested(records, requests, canaries):
         raise BrokenPromiseError(
             "P12",
             f"{run.role} has started release {version} before its first stage, {', '.join(sorted(first))}",
         )
+
+
+def _gets(request, role, server, version):
+    is_there = role in request.programs and document.places(request.document)[role][1] == server
+    return is_there and changes.value_in(request, role, "version") == version
+
+
+def _is_approved_untested(records, requests, canaries):
+    """Return whether later requests have taken a release from all its canaries, and the operator has then resumed it."""
+    release, *later = requests
+    excluded_at = max(
+        min((one.at for one in later if not _gets(one, *canary, release.number)), default=math.inf)
+        for canary in canaries
+    )
+    is_resumed = any(
+        one.how != "pause" and one.at > excluded_at and not one.status for one in records.steerings
+    )
+    return is_resumed and records.excuse("P12: the release continues untested")
 
 
 def _first_stage(request):
@@ -75,11 +103,11 @@ def _first_stage(request):
     }
 
 
-def _sites_of(stage, document):
+def _sites_of(stage, wanted):
     kind, _, value = stage.partition(":")
     if kind == "label":
         key, _, value = value.partition("=")
-        return {name for name, site in document["sites"].items() if site.get("labels", {}).get(key) == value}
+        return {name for name, site in wanted["sites"].items() if site.get("labels", {}).get(key) == value}
     return {value} if kind == "site" else set()
 
 
