@@ -14,6 +14,7 @@ from tests.simulation.chain.promises import (
     forecasts,
     freezes,
     releases,
+    removals,
     replacements,
     restarts,
     service,
@@ -29,6 +30,11 @@ class Checker:
     def started(self, run):
         own = applications.view(self._records, run.program)
         restarts.check_start(own, run)
+        before = run.previous or replacements.run_on_old_machine(own, run)
+        if before is not None and removals.is_added_again(self._records, before, run):
+            run.previous = None
+            stages.check_overtaking(own, run)
+            return
         windows.check_start(own, run)
         freezes.check_start(own, run)
         stages.check_start(own, run)

@@ -8,11 +8,17 @@ from tests.simulation.chain.records import BrokenPromiseError
 KNOWN_S = 20.0  # until a site knows what one of its servers runs
 
 
+def run_on_old_machine(records, run):
+    """Return the last run of a role on the machine that had the server's name before, or None."""
+    earlier = (one for one in reversed(records.runs) if one is not run and one.site == run.site)
+    return next((one for one in earlier if (one.role, one.server) == (run.role, run.server)), None)
+
+
 def check_start(records, run):
     if run.previous is not None or run.program == "report":
         return
     others = [one for one in records.runs if one is not run and one.site == run.site]
-    before = next((one for one in reversed(others) if (one.role, one.server) == (run.role, run.server)), None)
+    before = run_on_old_machine(records, run)
     if before is None:
         return
     # A value that no program of the site has had is a change, and the window and the freezes apply to it.
