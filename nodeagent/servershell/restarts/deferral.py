@@ -24,6 +24,7 @@ ASK_S = 2.0  # between requests for a permit
 TURN_S = 60.0  # how long a turn is assumed to take if nobody can confirm that it has ended
 QUICK_TURN_S = 3.0  # the head start of each turn, so that the servers ask for their permits in order
 PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused permit to another server
+VERIFY_S = 15.0  # between checks whether a denied permit waits for a server that has moved to another relay
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 _Reason = restart_gate.Reason
@@ -88,6 +89,8 @@ class PendingRestart:
         """When the server has received a permit for this turn."""
         self._denial = ""
         """What the server had to wait for when its permit was last denied."""
+        self._verify_at = math.inf
+        """When to ask the other servers whether the reason for the denial still holds."""
         self._is_late = False
         """Whether the earlier turns of this revision have used up their time, even if the turns began again since."""
 
@@ -129,6 +132,7 @@ class PendingRestart:
 
     def _give_up_turn(self) -> None:
         self._turns_began, self._ask_at, self._silent_since, self._denial = None, -math.inf, math.inf, ""
+        self._verify_at = math.inf
         self._granted_at.clear()
         self._postponement.reset_responses()
 
@@ -355,6 +359,20 @@ class PendingRestart:
         waiting = self.schedule
         if waiting is None or not waiting.peers:
             return False
+        is_denial_doubtful = waiting.has_several_relays and now >= self._verify_at
+        return self._relies_on_peers(waiting, now) or is_denial_doubtful
+
+    def with_usable_reports(self, request: restart_permits.Request, now: float) -> restart_permits.Request:
+        """Drop the reports that must not delay a restart. While the coordinator decides the order, the other servers
+        only confirm that a replica is ready, which a relay cannot see if the replica's server has left it.
+        """
+        if self.schedule is None or self._relies_on_peers(self.schedule, now):
+            return request
+        return msgspec.structs.replace(
+            request, reported={role: True for role, is_up in request.reported.items() if is_up}
+        )
+
+    def _relies_on_peers(self, waiting: planning.Schedule, now: float) -> bool:
         is_alone = waiting.is_cut_off or not waiting.relays or self._partners.any_uses_new_secret
         return (is_alone and len(waiting.relays) != 1) or now >= self._silent_since + TURN_S
 
@@ -382,6 +400,8 @@ class PendingRestart:
             self._granted_at.append(now)
             self.state = State.DUE
             return
+        if reported is not None or self._verify_at == math.inf:
+            self._verify_at = now + VERIFY_S
         self._denial = (replicas_down or self._denial)[: limits.DETAIL_CHARACTERS // 2]
         self._postponement.reset_responses()
         self._advance(waiting, now)

@@ -2,7 +2,8 @@
 
 A site relay sees only the servers that are connected to it, and the coordinator normally watches the others. While a
 site with several relays is offline, a server therefore asks its peers itself and passes their responses to its relay.
-A server that cannot reach any relay decides from those responses alone.
+A server that cannot reach any relay decides from those responses alone. A server whose permit stays denied asks too,
+because the replica that it waits for may have moved to another relay during its restart.
 
 The same report tells the users of a rotated secret how far each of them is (`rotation`), and tells a new server which
 revision its site runs (`joining`). After the report, a new server can request that revision, and any

@@ -55,6 +55,8 @@ class Schedule(msgspec.Struct, frozen=True):
     """Whether the earlier turns take place where the site relay cannot see them."""
     rotation: rotations.Rotation | None = None
     """The secrets that the server must switch together with other servers of its site."""
+    has_several_relays: bool = False
+    """Whether another server can move to a different relay, during or because of this change."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -195,10 +197,12 @@ def _with_turn_and_permit(
         application=switch.application,
     )
     replicas = restart_permits.other_replicas(wanted, server, permit)
+    later_relays = ((relay.address, relay.port) for relay in topology.site_relays(wanted, server))
     return msgspec.structs.replace(
         planned,
         permit=permit,
         relays=relays,
+        has_several_relays=len({*relays, *later_relays}) > 1,
         replicas=replicas,
         peers=_peers(switch, replicas, turns),
         is_cut_off=is_cut_off,

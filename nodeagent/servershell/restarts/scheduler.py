@@ -129,7 +129,7 @@ class RestartScheduler:
     def on_peer_reports(self, event: events.PeersResponded, now: float) -> list[Output]:
         """Pass the responses of the other servers on to the site relay."""
         self._reported = event.request.reported
-        return self._ask_relay(event.number, event.request, now)
+        return self._ask_relay(event.number, self._deferral.with_usable_reports(event.request, now), now)
 
     def _ask_relay(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
         """Ask the site relay for permission to restart the server's replicas."""
