@@ -483,17 +483,17 @@ def _early_start_summary(
         return None
     changed = {one.server.site for one in found if one.is_changed}
     sites = {one.server.site for one in early} - changed
-    instead = (
-        "" if proposal is None else _alternative_options(proposal, {one.earlier_window for one in early})
-    )
+    instead = "" if proposal is None else _alternative_options(proposal, early)
     return forecast.Early(len(sites), len({one.server.name for one in early}), instead)
 
 
-def _alternative_options(proposal: request.Proposal, windows: set[str]) -> str:
-    """Return the options with which a change leaves the servers waiting for these windows, if there are any."""
+def _alternative_options(proposal: request.Proposal, early: Sequence[projection.Restart]) -> str:
+    """Return the options with which a change leaves these restarts waiting for their windows, if there are any."""
     if proposal.is_unchanged or proposal.stores_only_source:
         return ""
     is_upgrade = proposal.request.kind in {policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK}
     if not (is_upgrade or proposal.policy.stages):  # an upgrade affects every server
-        return "--urgent"
+        affected = proposal.plan.difference.affected_servers
+        return "--urgent" if affected.isdisjoint(one.server.name for one in early) else ""
+    windows = {one.earlier_window for one in early}
     return shlex.join(("--window", *windows)) if len(windows) == 1 else ""
