@@ -48,6 +48,7 @@ def finish(world):
     _await_convergence(world)
     if world.records.requests[-1].is_certain:
         world.wait(PAUSE_S)
+    backups.repair_after_adoption(world)
     for name in world.secrets:  # an abort may have brought an earlier value back
         if (shown := world.tiercast("secret", "get", name)).status == 0:
             world.secrets[name] = int(shown.output.split()[-1])
@@ -108,6 +109,7 @@ def _await_convergence(world):
                 until = KERNEL.now + TURNS_S
                 break
         world.wait(4 * PAUSE_S if opened else PAUSE_S)
+        backups.repair_after_adoption(world)
 
 
 def _has_jammed_driver_again(run):

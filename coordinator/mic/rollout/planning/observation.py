@@ -393,8 +393,11 @@ async def _check_servers_can_run(
     if ctx.state.prepared is None or not needs_server_checks(ctx, record):
         return None
     every = sorted(prepare_status.servers(ctx, ctx.state.prepared), key=lambda server: server.server)
+    # A new machine at an adopted site may lack a lost secret, which can be set again only after the activation.
+    is_adoption = ctx.master.offers.offer_adopted_by_document(ctx.state.prepared.record.digest) is not None
+    adopted_sites = ctx.master.newer_sites if is_adoption else {}
     for server in every:
-        if server.state == "refused":
+        if server.state == "refused" and server.site not in adopted_sites:
             causes = "; ".join(problem.message for problem in server.troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:

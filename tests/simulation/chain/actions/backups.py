@@ -76,6 +76,12 @@ def repair_again(world):
         _replace_lost_secrets(world)
 
 
+def repair_after_adoption(world):
+    """The status lists the lost secrets of an adopted revision only when that revision has become active."""
+    if world.notes.get("adopted") and world.tiercast("status", "-o", "json").json()["lost_secrets"]:
+        _replace_lost_secrets(world)
+
+
 @registry.action(weight=0)
 def plan_with_former_address(world):
     """The operator has not corrected the head office's address in the file."""
