@@ -39,6 +39,8 @@ class PackageResponse(msgspec.Struct, frozen=True):
     data: bytes = b""
     is_pending: bool = False
     """Whether the server is about to receive a target that makes it a canary, and must ask again."""
+    is_unknown: bool = False
+    """Whether the server may have run a revision that the coordinator cannot name or supply, as after a restore."""
 
 
 class VerifiedPackage(msgspec.Struct, frozen=True):

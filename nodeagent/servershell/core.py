@@ -465,9 +465,9 @@ class Shell:
                 return self._route_outputs(self._scheduler.on_peer_reports(event, now), now)
             case events.PartnersResponded():
                 return self._route_outputs(self._scheduler.on_partner_reports(event, now), now)
-            case events.SiteLookedUp(revision, has_timed_out, application):
+            case events.SiteLookedUp(revision, is_guess, application):
                 if application in self.revisions.by_name:
-                    self.revisions.tracker_for(application).adopt(revision, is_guess=has_timed_out)
+                    self.revisions.tracker_for(application).adopt(revision, is_guess=is_guess)
                 return self._on_content_changed(now)
             case events.UpgradeProgressChanged():
                 return []  # only the ack changes

@@ -139,7 +139,7 @@ class SiteLookedUp(msgspec.Struct, frozen=True):
     """The revision that the server's site still runs, or None if the server starts the wanted revision."""
 
     revision: revision_package.VerifiedPackage | None
-    has_timed_out: bool = False
+    is_guess: bool = False
     application: str = applications.DEFAULT
 
 

@@ -26,6 +26,10 @@ class PeerInfoProvider:
     def target(self) -> names.Serial:
         return self._machine.content.numbers.target
 
+    def running_version(self, application: str) -> names.Version:
+        revisions = self._machine.revisions
+        return (revisions.tracker_for(application).content if application else revisions.oldest).version
+
     def progress(self) -> dict[str, rotation.Progress]:
         """Return how far each application is with rotated secrets. An empty name stands for the whole server."""
         own, revisions = self._machine.admission, self._machine.revisions.by_name

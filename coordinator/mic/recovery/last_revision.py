@@ -47,11 +47,13 @@ async def deliver(
     )
     if is_placed and any(server.server_id in servers for servers in replacing):
         return revision_package.PackageResponse(is_pending=True)
+    if is_placed and pending.is_last_version_lost(ctx, server.server_id):
+        return revision_package.PackageResponse(is_unknown=True)
     if not is_placed or pending.restart_of(view, server.server_id) is None:
         return revision_package.PackageResponse()
     revision, start = pending.running_revision(ctx, server.server_id, application), max(0, wanted.offset)
     if (package := await _package(ctx, revision)) is None:
-        return revision_package.PackageResponse()
+        return revision_package.PackageResponse(is_unknown=revision > 0)
     return revision_package.PackageResponse(
         revision, len(package), package[start : start + revision_package.PIECE_BYTES]
     )

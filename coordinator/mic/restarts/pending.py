@@ -191,6 +191,17 @@ def last_version(ctx: context.RequestContext, server: names.ServerId) -> names.V
     return None if facts.oldest == names.NO_VERSION else facts.oldest
 
 
+def is_last_version_lost(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    """Return whether a server may have run before the last recovery, and has not reported a revision of the present
+    history. Until a new machine has reported, the server that it replaces counts.
+    """
+    generation = ctx.state.version.generation
+    if (version := last_version(ctx, server)) is not None:
+        return version.generation != generation
+    is_older = ctx.state.content.admissions[server].content.serial.generation < generation
+    return is_older or (generation > 1 and _predecessor(ctx, server) is not None)
+
+
 class _Predecessors:
     """Caches the membership records of the revoked servers by name."""
 
@@ -199,10 +210,8 @@ class _Predecessors:
         self.by_name: dict[names.ServerName, objects.Admission] = {}
 
 
-def _predecessor_version(
-    ctx: context.RequestContext, server: names.ServerId, application: str = ""
-) -> names.Version | None:
-    """Return the last version of the revoked server whose name `server` has taken over."""
+def _predecessor(ctx: context.RequestContext, server: names.ServerId) -> objects.Admission | None:
+    """Return the membership record of the revoked server whose name `server` has taken over."""
     cache, admissions = ctx.component(_Predecessors), ctx.state.content.admissions
     if cache.admissions is not admissions:
         records = (
@@ -211,7 +220,14 @@ def _predecessor_version(
         cache.admissions = admissions
         cache.by_name = {one.name: one for one in sorted(records, key=lambda one: one.serial)}
     entry = ctx.convergence.targets.get(server)
-    revoked = None if entry is None else cache.by_name.get(entry.name)
+    return None if entry is None else cache.by_name.get(entry.name)
+
+
+def _predecessor_version(
+    ctx: context.RequestContext, server: names.ServerId, application: str = ""
+) -> names.Version | None:
+    """Return the last version of the revoked server whose name `server` has taken over."""
+    revoked = _predecessor(ctx, server)
     if revoked is None or revoked.last_ran is None:
         return None
     wanted = (application,) if application else ctx.applications

@@ -1,11 +1,12 @@
 """Fetches the revision that the site still runs for a server that has no record of its own (see `restarts.joining`).
 
-The server takes the newest revision on which a peer is waiting, or that the coordinator last saw on this server. If a
-peer has already started the wanted revision, or if nobody responds, the server starts the wanted revision. In the
-latter case, its ack carries a warning. Each application is looked up separately.
+The server begins with the revision that the coordinator last saw on it, or else with the oldest revision of its peers.
+It moves on to each newer revision of a peer if that shows that the site has switched (`joining.Evidence`). If nobody
+can tell whether the site has started a waiting change, the server starts the change, and its ack carries a warning.
+Each application is looked up separately.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NoReturn
 
 import anyio
@@ -28,10 +29,8 @@ RETRY_S = 2.0
 _LOG = logs.Log("servershell")
 
 Ask = Callable[[str, bytes], Awaitable[tuple[str, bytes]]]
-
-
-class _StagePendingError(errors.UnreachableError):
-    """The wanted revision is about to change, so the responses of the peers do not settle the lookup."""
+_PeersByVersion = Mapping[names.Version, Mapping[names.ServerName, str]]
+"""The addresses of the peers that run each revision."""
 
 
 class SiteRevisionLookup:
@@ -77,7 +76,8 @@ class SiteRevisionLookup:
         try:
             if revision.lacks_prepared(own):
                 _raise_unreachable("the staged revision has not arrived")
-            found = await self._store_document(await self._attempt(revision, own))
+            found, is_guess = await self._attempt(revision, own, until)
+            await self._store_document(found)
             if revision.desired_content(own).version != wanted or revision.lacks_prepared(own):
                 return  # the result says nothing about the revision that is wanted now
         except errors.UnreachableError as problem:
@@ -85,81 +85,119 @@ class SiteRevisionLookup:
                 _LOG.warning(
                     "starting the wanted revision, which may be newer than the site's", reason=problem.message
                 )
-                self._feed(events.SiteLookedUp(None, has_timed_out=True, application=revision.application))
+                self._feed(events.SiteLookedUp(None, is_guess=True, application=revision.application))
         else:
-            self._feed(events.SiteLookedUp(found, application=revision.application))
+            self._feed(events.SiteLookedUp(found, is_guess=is_guess, application=revision.application))
 
     async def _attempt(
-        self, revision: running.RevisionTracker, own: objects.Admission
-    ) -> revision_package.VerifiedPackage | None:
-        """Return the revision of the site, or None if the server starts the wanted one. Raises `UnreachableError` if
-        the revision is unknown.
+        self, revision: running.RevisionTracker, own: objects.Admission, until: float
+    ) -> tuple[revision_package.VerifiedPackage | None, bool]:
+        """Return the revision of the site, or None if the server starts the wanted one, and whether that is a guess.
+        Raises `UnreachableError` if a later attempt may know more.
         """
-        content, documents = revision.desired_content(own), revision.documents
-        application, wanted = (
-            revision.application if documents.has_several_applications else "",
-            revision.application_excerpt(content.digest, own),
+        content = revision.desired_content(own)
+        application = revision.application if revision.documents.has_several_applications else ""
+        excerpt = revision.application_excerpt(content.digest, own)
+        assert excerpt is not None
+        assert content.target is not None
+        wanted, target = joining.Revision(content.version, excerpt), revision.view(content.target.content)
+        active_body = self._machine.verifier.bodies.get(target.active.digest) or _raise_unreachable(
+            "the active revision has not arrived"
         )
-        assert wanted is not None
-        addresses = joining.peers(wanted, own)
+        evidence = joining.Evidence(target, active_body, own, revision.affects)
+        addresses = joining.peers(excerpt, own)
         reports = await peer_replicas.fetch_peer_states(self._env, addresses, application)
-        waiting = {
-            name: one.version
-            for name, one in reports.items()
-            if one.is_waiting and one.version < content.version
-        }
-        finished = [name for name, one in reports.items() if one.version >= content.version]
+        reports = {name: one for name, one in reports.items() if one.version != names.NO_VERSION}
         serial = self._machine.content.numbers.target
         if any(one.version > content.version and one.target > serial for one in reports.values()):
             _raise_unreachable("another server of the site has a newer target")
+        is_complete = len(reports) == len(addresses)
+        has_older_peer = any(one.version < content.version for one in reports.values())
         try:
-            found = await self._from_coordinator(application, max(waiting.values(), default=names.NO_VERSION))
-        except _StagePendingError:
-            raise
+            last = await self._fetch_chunk(application, 0)
         except errors.UnreachableError:
-            if not waiting and (not addresses or len(finished) < len(addresses)):
+            if not (has_older_peer or (addresses and is_complete)):
                 raise
-            found = None
-        if found is None and waiting:
-            newest_first = sorted(waiting, key=waiting.__getitem__, reverse=True)
-            found = self._found.get(waiting[newest_first[0]]) or await self._from_peers(
-                application, [addresses[name] for name in newest_first]
+            last, is_complete = revision_package.PackageResponse(is_unknown=True), False
+        if last.is_pending:
+            _raise_unreachable(
+                "the coordinator has yet to put this server into the stage of the one that it replaces"
             )
-        if found is None or found.content.version >= content.version:
+        # A peer that merely lags, for example without the newest target, counts unless this server owes nothing.
+        peers: dict[names.Version, dict[names.ServerName, str]] = {}
+        for name, one in reports.items():
+            if one.version >= content.version or one.is_waiting or last.revision or last.is_unknown:
+                peers.setdefault(min(one.version, content.version), {})[name] = addresses[name]
+        found = await self._from_coordinator(application, last, peers)
+        found = await self._follow_peers(revision, own, evidence, found, peers, wanted)
+        version = content.version if found is None else found.content.version
+        is_guess = last.is_unknown and evidence.lacks_witness(version, reports)
+        if is_guess and not is_complete and self._env.clock.monotonic() < until:
+            _raise_unreachable("nobody who has responded knows the revision of this server")
+        return found, is_guess
+
+    async def _follow_peers(
+        self,
+        revision: running.RevisionTracker,
+        own: objects.Admission,
+        evidence: joining.Evidence,
+        found: revision_package.VerifiedPackage | None,
+        peers: _PeersByVersion,
+        wanted: joining.Revision,
+    ) -> revision_package.VerifiedPackage | None:
+        """Return the newest revision from `found` on to which the site has switched, or None if that is `wanted`."""
+        application = revision.application if revision.documents.has_several_applications else ""
+
+        def read(package: revision_package.VerifiedPackage) -> joining.Revision:
+            site = site_reader.read(package.body, own.name, own.site)
+            return joining.Revision(
+                package.content.version, revision.documents.restrict_to(site, revision.application)
+            )
+
+        older = sorted(version for version in peers if version < wanted.version)
+        for version in older:
+            if found is not None and version <= found.content.version:
+                continue
+            newer = await self._from_peers(application, version, peers[version].values())
+            if newer and (found is None or evidence.shows_switch(read(found), read(newer), peers[version])):
+                found = newer
+        if found is None and older:
+            _raise_unreachable("no server of the site has supplied its revision")
+        if found is None or found.content.version >= wanted.version:
             return None
-        earlier = documents.restrict_to(
-            site_reader.read(found.body, own.name, own.site), revision.application
-        )
-        # A finished server whose roles are the same in both documents proves nothing.
-        return None if any(revision.affects(earlier, wanted, server) for server in finished) else found
+        finished = peers.get(wanted.version)
+        return None if finished and evidence.shows_switch(read(found), wanted, finished) else found
 
     async def _from_peers(
-        self, application: str, addresses: Iterable[str]
-    ) -> revision_package.VerifiedPackage:
+        self, application: str, version: names.Version, addresses: Iterable[str]
+    ) -> revision_package.VerifiedPackage | None:
+        """Return the revision that the peers at `addresses` have reported, or None if none of them supplies it."""
+        if (known := self._found.get(version)) is not None:
+            return known
         admission = self._machine.content.admissions[self._machine.me.server_id].raw
         for address in addresses:
             package = await peer_replicas.fetch_package(
                 self._env, address, peer_replicas.PackageRequest(admission, application)
             )
             if package is not None and (found := self._unpack(package)) is not None:
+                if found.content.version != version:
+                    _raise_unreachable("another server of the site has just switched its revision")
                 return found
-        return await self._from_coordinator(application, names.NO_VERSION) or _raise_unreachable(
-            "no server of the site has supplied its revision"
-        )
+        return None
 
     async def _from_coordinator(
-        self, application: str, newer_than: names.Version
+        self, application: str, first: revision_package.PackageResponse, peers: _PeersByVersion
     ) -> revision_package.VerifiedPackage | None:
-        """Return the revision that the coordinator last saw on this server, if that is newer than `newer_than`."""
-        first, generation = await self._fetch_chunk(application, 0), self._machine.content.version.generation
-        if first.is_pending:
-            raise _StagePendingError(
-                "the coordinator has yet to put this server into the stage of the one that it replaces"
-            )
-        if not first.revision or names.Version(generation, first.revision) <= newer_than:
+        """Return the revision that the coordinator's `first` response names, if any. A peer that runs the revision
+        supplies it, to spare the site's line.
+        """
+        if not first.revision:
             return None
-        if (known := self._found.get(names.Version(generation, first.revision))) is not None:
-            return known
+        version = names.Version(self._machine.content.version.generation, first.revision)
+        if len(first.data) < first.size_bytes or version in self._found:
+            known = await self._from_peers(application, version, peers.get(version, {}).values())
+            if known is not None:
+                return known
         package = first.data
         while len(package) < min(first.size_bytes, revision_package.PACKAGE_BYTES):
             package += (await self._fetch_chunk(application, len(package))).data or _raise_unreachable(
@@ -188,9 +226,7 @@ class SiteRevisionLookup:
     def _unpack(self, package: bytes) -> revision_package.VerifiedPackage | None:
         return revision_package.unpack(package, self._machine.content, self._machine.verifier.keyring)
 
-    async def _store_document(
-        self, found: revision_package.VerifiedPackage | None
-    ) -> revision_package.VerifiedPackage | None:
+    async def _store_document(self, found: revision_package.VerifiedPackage | None) -> None:
         """Store the document, so that the server still has it after a reboot."""
         if found is not None and found.content.version not in self._found:
             self._found[found.content.version] = found
@@ -199,7 +235,6 @@ class SiteRevisionLookup:
                 await anyio.to_thread.run_sync(self._cache.add_body, found.content.digest, found.body)
             except OSError as problem:
                 _LOG.error("could not store the revision of the site", reason=redaction.reason(problem))
-        return found
 
 
 def _raise_unreachable(message: str) -> NoReturn:

@@ -84,6 +84,9 @@ class Agent(Protocol):
     def progress(self) -> Mapping[str, rotation.Progress]:
         """Return how far each application is with rotated secrets. An empty name stands for the whole server."""
 
+    def running_version(self, application: str) -> names.Version:
+        """Return the revision that an application runs, or the oldest one of the server if the name is empty."""
+
     async def package(self, peer: peers_.PeerIdentity, admission: bytes, application: str) -> bytes:
         """Return an application's revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have it."""
 
@@ -128,7 +131,14 @@ class Listener:
         for name, progress in () if agent is None else agent.progress().items():
             assert agent is not None
             state = _of_ack(by_application.ack_for_applications(ack, (name,)) if ack and name else ack)
-            states[name] = msgspec.structs.replace(state, target=agent.target, progress=progress)
+            # An ack can name a revision that the server has rejected, for example because its disk is full.
+            states[name] = msgspec.structs.replace(
+                state,
+                version=agent.running_version(name),
+                is_waiting=state.is_waiting or bool(progress.reason),
+                target=agent.target,
+                progress=progress,
+            )
         return Report(*msgspec.structs.astuple(states.pop("")), applications=states)  # type: ignore[misc]  # the fields of `State`
 
 

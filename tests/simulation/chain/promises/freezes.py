@@ -30,7 +30,7 @@ def check_start(records, run):
 
 def _holds(records, freeze, request, run, moment):
     """A freeze holds every later change, and an earlier one that waits for its window once the server knows of it."""
-    if windows.cannot_ask_its_site(records, run.server, moment) or windows.follows_password(records, run):
+    if windows.cannot_ask_its_site(records, run, moment) or windows.follows_password(records, run):
         return False
     if request.at >= freeze.began_at:
         return True

@@ -75,8 +75,11 @@ def follows_password(records, run):
     return is_following and records.excuse("P2: follows the other users of a secret")
 
 
-def cannot_ask_its_site(records, server, now):
-    """Return whether a server has lost its files, and has started while its peers and the coordinator may have been silent."""
+def cannot_ask_its_site(records, run, now):
+    """Return whether a server has lost its files, and has started while its peers and the coordinator may have been silent.
+    A peer knows what the site runs only if it has the same program or shares its password.
+    """
+    server = run.server
     losses = records.disturbed(0, server=server, only={"ledger", "wipe"})
     if not losses or any(
         one.server == server and losses[-1].began_at < one.started_at < now - LOOKUP_S for one in records.runs
@@ -95,6 +98,7 @@ def cannot_ask_its_site(records, server, now):
         one
         for one in records.runs
         if one.site == site and one.server != server and one.serves(since) and one.serves(now)
+        if one.program == run.program or "password" in one.settings.keys() & run.settings.keys()
     ]
     has_peer = peers and not records.disturbed(since, site=site, only={"cut", "pause", "agent"})
     return (
@@ -156,7 +160,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
         return True  # the same change has replaced the staged release, without a window for this site
     if _is_taken_along_by_undo(records, asking[0], stopped):
         return records.excuse("P2: has passed the undone rollout")
-    if cannot_ask_its_site(records, stopped.server, stopped.stopped_at):
+    if cannot_ask_its_site(records, stopped, stopped.stopped_at):
         return True
     if any(
         server == stopped.server and asking[0].at <= at <= stopped.stopped_at
