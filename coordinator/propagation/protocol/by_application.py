@@ -81,7 +81,14 @@ def combine_acks(acks: Mapping[str, messages.AckState]) -> messages.AckState:
 def _summarise(ack: messages.AckState, parts: Sequence[messages.ApplicationAck]) -> messages.AckState:
     """Describe the oldest revision, the least progress and the worst outcome among the `parts` of an ack."""
     oldest = min(parts, key=lambda part: part.version)
-    worst = max(parts, key=lambda part: (part.outcome is not messages.Outcome.OK, bool(part.code)))
+    worst = max(
+        parts,
+        key=lambda part: (
+            part.outcome is not messages.Outcome.OK,
+            bool(part.code),
+            part.code not in messages.DEFERRING,
+        ),
+    )
     waiting = next((part for part in parts if part.code in messages.DEFERRING), None)
     reported = worst if waiting is None else waiting
     is_masked = reported is not worst and worst.code not in messages.DEFERRING
