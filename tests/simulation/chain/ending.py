@@ -61,7 +61,7 @@ def finish(world):
         world.wait(PAUSE_S)
         _await_active_instances(world)
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
-    _hurry_other_application(world, last, applied)
+    _hurry_other_applications(world, last, applied)
     if missing := service.missing(world.records, last, KERNEL.now):
         raise BrokenPromiseError(
             "P7", f"{', '.join(missing)} did not converge:\n{world.tiercast('status').output}"
@@ -101,7 +101,7 @@ def _await_convergence(world):
     while found := _unexplained(_explained(world) - {"held"}, rows := observing.servers(world)):
         if KERNEL.now > max([until, *(end + SETTLE_S for _, _, end in world.records.sales)]):
             raise BrokenPromiseError("P7", f"these servers wait for ever: {'; '.join(found)}")
-        for row in (row for row in rows or () if row["sync"] == "held" and "window" in row["reason"]):
+        for row in filter(_waits_for_window, rows or ()):
             hours = [hour for hour in OPEN_HOURS if (row["site"], hour) not in opened]
             if hours and not (opened and _is_restarting(world)):
                 opened.add((row["site"], hours[0]))
@@ -161,24 +161,39 @@ def _apply_for_the_last_time(world):
     return result
 
 
-def _released_teams(applied):
-    """Return the teams whose applications a change has released, which are none if it concerns the whole system."""
+def _released_applications(applied):
+    """Return the applications that a change has released, which are none if it concerns the whole system."""
     response = applied.json() if applied.output.startswith("{") else {}
     while response.get("applied"):
         response = response["applied"]
-    names = {name for one in (response, *response.get("parts", ())) for name in one.get("applications", ())}
-    return {teams.SIGNS if name == teams.SIGNS else teams.SHOP for name in names}
+    return {name for one in (response, *response.get("parts", ())) for name in one.get("applications", ())}
 
 
-def _hurry_other_application(world, last, applied):
-    """P14: a change of one application, even with `--now`, leaves the other one waiting for its window."""
-    missing = service.missing(world.records, last, KERNEL.now)
-    behind = {teams.of_program(role.partition("-")[0]) for role in missing}
-    if not behind or not (released := _released_teams(applied)) or behind & released:
+def _hurry_other_applications(world, last, applied):
+    """P14: a change of one application, even with `--now`, leaves the others waiting for their windows. They may wait
+    to stop a program or to change a job, so only the status shows the wait. A released application must converge on its own.
+    """
+    released = _released_applications(applied)
+    others = {"default", *teams.declared(world.document)} - released
+    if not (released and others):
         return
-    if any(row["sync"] == "held" and "window" in row["reason"] for row in observing.servers(world) or ()):
-        changes.hurry(world, "resume --now")
+
+    def is_at_rest():
+        rows = observing.servers(world)
+        return rows is not None and all(row["sync"] in DONE or _waits_for_window(row) for row in rows)
+
+    world.wait_for(SETTLE_S, is_at_rest, pause_s=PAUSE_S)
+    if any(map(_waits_for_window, observing.servers(world) or ())):
+        for name in sorted(others):
+            changes.hurry(world, f"resume --now --app {name}")
+            if world.records.requests[-1].is_refused:  # a joint release or a port ties it to another one
+                changes.hurry(world, "resume --now")
+                break
         world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
+
+
+def _waits_for_window(row):
+    return row["sync"] == "held" and "window" in row["reason"]
 
 
 def _waiting_without_reason(world):

@@ -53,15 +53,26 @@ def _include(request, team):
 
 
 def note_result(records, request):
-    """Check the response to a request. Only the response shows whether the change is a migration."""
+    """Check the response to a request. Only the response shows whether the change is a migration, or is no change."""
     _check_accepted(records, request)
-    if request.parts and changes.is_migration(request):
+    if request.parts and (changes.is_migration(request) or _repeats_document_with_now(request)):
         for team in PROGRAMS:
             _include(request, team)
     if "a team cannot undo more than its own section" in request.output and teams.SIGNS in request.parts:
         request.parts[teams.SIGNS][0]["rollout"].pop("auto_revert", None)
     if "are released, paused and undone together" in request.output:
         _share_safeguards(request)
+
+
+def _repeats_document_with_now(request):
+    """Return whether a request has applied the active document with `--now`, which ends the waits of all applications."""
+    is_whole = request.words[0] == "apply" and request.option("now") and not team_named(request.words)
+    if not (is_whole and request.is_certain and request.output.startswith("{")):
+        return False
+    response, _ = json.JSONDecoder().raw_decode(request.output)
+    while response.get("applied"):
+        response = response["applied"]
+    return all(one.get("unchanged") for one in (response, *response.get("parts", ())))
 
 
 def _share_safeguards(request):
