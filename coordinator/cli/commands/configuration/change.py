@@ -433,7 +433,7 @@ class ChangeSubmitter:
         if self._results is not None:
             self._results.append(msgspec.Raw(rollout))
             say = self._console.say if self._choice.form == "table" else self._console.message
-            say(f"{line}; {wording.listing(self._applications)}")
+            say(f"{line}; {wording.listing(self._applications)}" if self._applications else line)
             return
         parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}
         whole = msgspec.json.encode(parts | ({"migration": msgspec.Raw(migration)} if migration else {}))
