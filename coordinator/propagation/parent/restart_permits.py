@@ -50,7 +50,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     awaits_offline: bool = False
     """Whether the server also waits for replicas that are offline."""
     rearranged: tuple[names.ServerName, ...] = ()
-    """The servers whose replicas count only once they run the revision; see `replica_sets.is_placement_changing`."""
+    """The servers whose replicas count only once their roles have moved; see `replica_sets.is_placement_changing`."""
     counts_fallbacks: bool = False
     """Whether a replica that has failed with the change counts as ready if it serves with earlier parameters."""
     application: str = ""
@@ -111,6 +111,18 @@ Rows = Callable[[names.ServerName], messages.Row | None]
 """Returns the relay's record of a server, or None if the server has never connected to the relay."""
 
 
+class SiteRevisions(msgspec.Struct, frozen=True):
+    """What a relay knows about the revisions of its site. The defaults stand for no knowledge."""
+
+    read_document: Callable[[names.Digest, names.ServerName], expansion.Expanded | None] = lambda *_: None
+    """Returns the excerpt for a server's site, if the relay has stored the document."""
+    assigned_revision: Callable[[names.ServerName], int | None] = lambda _server: None
+    """Returns the revision that the target assigns to a server, for the application of the request."""
+
+
+_UNKNOWN_REVISIONS = SiteRevisions()
+
+
 class RestartPermitIssuer:
     """Decides which servers of a site may restart their replicas now."""
 
@@ -120,7 +132,13 @@ class RestartPermitIssuer:
         self._first_request_at: float | None = None
 
     def decide(
-        self, server: names.ServerName, request: Request, expanded: expansion.Expanded, rows: Rows, now: float
+        self,
+        server: names.ServerName,
+        request: Request,
+        expanded: expansion.Expanded,
+        rows: Rows,
+        now: float,
+        revisions: SiteRevisions = _UNKNOWN_REVISIONS,
     ) -> str:
         """Decide whether a server may restart its replicas now. Return an empty string if it may, and otherwise a
         text that lists the replicas for which the server must wait.
@@ -145,18 +163,17 @@ class RestartPermitIssuer:
             health = self._health(replica, row, request, now)
             if is_unsure and health is _Health.OFFLINE:
                 health = _Health.DOWN  # its server may be restarting behind another relay
-            if (
-                health is _Health.READY
-                and replica.server in request.rearranged
-                and _is_expected_to_start(row, request)
-            ):
-                health = _Health.RESTARTING
+            if health is _Health.READY and replica.server in request.rearranged:
+                placed = _health_during_move(replica, row, request, expanded, revisions)
+                if placed is None:
+                    continue
+                health = placed
             seen = msgspec.structs.replace(replica, health=health)
             others.append(
                 seen if row is not None and row.linked else with_reported_state(seen, request.reported)
             )
         ahead = [
-            other for other in request.after if not request.has_waited and _is_about_to_start(rows(other))
+            other for other in request.after if _goes_first(other, rows(other), request, expanded, revisions)
         ]
         if awaited := request.verdict(server, others, own_down or (), wording.listing(ahead, 2)):
             return awaited
@@ -205,13 +222,66 @@ def _of_application(rows: Rows, application: str) -> Rows:
     return row_of if application else rows
 
 
-def _is_expected_to_start(row: messages.Row | None, request: Request) -> bool:
-    """Return whether a server is still expected to start the revision. It may belong to a later stage, so only a
-    download extends the wait beyond the time of a turn.
+def _has_moved(
+    server: names.ServerName,
+    row: messages.Row | None,
+    request: Request,
+    wanted: expansion.Expanded,
+    revisions: SiteRevisions,
+) -> bool:
+    """Return whether a server is known to have made its moves, possibly with an earlier revision than the requested one."""
+    running = None if row is None or row.ack is None else revisions.read_document(row.ack.digest, server)
+    sets = {name for _, name in request.restarts}
+    return running is not None and not replica_sets.is_placement_changing(running, wanted, server, sets)
+
+
+def _goes_first(
+    server: names.ServerName,
+    row: messages.Row | None,
+    request: Request,
+    wanted: expansion.Expanded,
+    revisions: SiteRevisions,
+) -> bool:
+    """Return whether a request must wait for a server with an earlier turn. A server that has made its moves has used
+    that turn, even if it now waits for the window of a later change.
+    """
+    if request.has_waited or row is None or row.ack is None or not _is_about_to_start(row):
+        return False
+    is_closed = restarts.wait_reason(row.ack) is _Reason.WINDOW
+    return not (
+        is_closed and server in request.rearranged and _has_moved(server, row, request, wanted, revisions)
+    )
+
+
+def _health_during_move(
+    replica: restart_gate.Replica,
+    row: messages.Row | None,
+    request: Request,
+    wanted: expansion.Expanded,
+    revisions: SiteRevisions,
+) -> restart_gate.Health | None:
+    """Return the state of a replica on a healthy server whose roles move, or None if the replica does not exist yet and
+    is not about to start.
     """
     if row is None or row.ack is None or row.ack.version.revision >= request.revision:
-        return False
-    return not request.has_waited or restarts.wait_reason(row.ack) is _Reason.DOWNLOAD
+        return _Health.READY
+    server = replica.server
+    if _has_moved(server, row, request, wanted, revisions):
+        return _Health.READY
+    running = revisions.read_document(row.ack.digest, server)
+    is_in_later_stage = (
+        running is not None and revisions.assigned_revision(server) == row.ack.version.revision
+    )
+    # The server may be waiting for hours, so only a download extends the wait beyond the time of a turn.
+    if not is_in_later_stage and (
+        not request.has_waited or restarts.wait_reason(row.ack) is _Reason.DOWNLOAD
+    ):
+        return _Health.RESTARTING
+    has_replica = running is None or any(
+        role.running and replica_sets.name_of(running, role) == replica.replica_set
+        for role in running.by_server.get(server, ())
+    )
+    return _Health.READY if has_replica else None
 
 
 def _is_about_to_start(row: messages.Row | None) -> bool:

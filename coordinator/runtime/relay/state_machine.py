@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.config import expansion
 from coordinator.propagation import expected, holdings, mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import (
@@ -25,7 +26,7 @@ from coordinator.propagation.parent import (
     requests,
     restart_permits,
 )
-from coordinator.propagation.protocol import events, messages, objects, split_acks
+from coordinator.propagation.protocol import by_application, effective, events, messages, objects, split_acks
 from coordinator.propagation.transfer import encoding
 
 
@@ -524,16 +525,27 @@ class Relay:
             wanted = operations.PERMIT.decode_request(request.data)
         except errors.UsageError:
             return errors.ProtocolError.code, b""
-        if (body := self.verifier.bodies.get(wanted.digest)) is None:
+
+        def read_document(digest: names.Digest, server: names.ServerName) -> expansion.Expanded | None:
+            body = self.verifier.bodies.get(digest)
+            return None if body is None else site_reader.read(body, server)
+
+        if (expanded := read_document(wanted.digest, child.admit.server)) is None:
             return errors.NotFoundError.code, b""
-        expanded = site_reader.read(body, child.admit.server)
+
+        def assigned_revision(name: names.ServerName) -> int | None:
+            if self.content.target is None or name not in ids:
+                return None
+            target = by_application.target_for_application(self.content.target.content, wanted.application)
+            return effective.running_revision(target, ids[name], self._site(ids[name])).revision
 
         def row(name: names.ServerName) -> messages.Row | None:
             return self.table.row(ids[name]) if name in ids else None
 
         ids = {signed.content.name: server for server, signed in self.content.admissions.items()}
         ids |= {other.admit.server: other.peer for other in self.publisher.children.values()}
-        return "", self._permits.decide(child.admit.server, wanted, expanded, row, now).encode()
+        revisions = restart_permits.SiteRevisions(read_document, assigned_revision)
+        return "", self._permits.decide(child.admit.server, wanted, expanded, row, now, revisions).encode()
 
 
 def _is_authorization_unchanged(before: mirror.Content, after: mirror.Content) -> bool:

@@ -107,6 +107,46 @@ def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(
     )
 
 
+def without_shop_on_a1():
+    """Return the document before the shop was placed on a1."""
+    by_server = dict(EXPANDED.by_server)
+    by_server["a1"] = tuple(role for role in by_server["a1"] if role.name != "shopa1")
+    return replace(EXPANDED, by_server=by_server)
+
+
+@pytest.mark.parametrize(
+    ("has_moved", "assigned", "is_denied"),
+    [(True, 5, False), (False, 5, True), (False, 3, False)],
+    ids=["moved with an earlier revision", "about to move", "in a later stage"],
+)
+def test_a_restart_waits_only_for_a_move_that_is_due(has_moved, assigned, is_denied):
+    request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), False, rearranged=("a1",))
+    running = EXPANDED if has_moved else without_shop_on_a1()
+    revisions = restart_permits.SiteRevisions(lambda *_: running, lambda _server: assigned)
+    rows = {"a1": row(3), "a2": row()}
+    awaited = restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0, revisions)
+    assert bool(awaited) is is_denied
+
+
+@pytest.mark.parametrize(
+    ("revision", "awaited"), [(3, "shopa1 on a1"), (5, "")], ids=["later stage", "started"]
+)
+def test_an_added_replica_counts_only_once_its_server_runs_it(revision, awaited):
+    def add_server(plain):
+        plain["structure"]["a"]["a3"] = ["shopa3"]
+        plain["servers"]["a3"] = {"interfaces": {"lan": "10.2.0.13"}}
+        plain["roles"]["shopa3"] = {"like": "shop"}
+
+    wanted = expansion.expand(branches.document(change=add_server))
+    request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), rearranged=("a3",))
+    revisions = restart_permits.SiteRevisions(lambda *_: EXPANDED, lambda _server: revision)
+    rows = {"a1": row(5, Level.APPLIED), "a2": row(), "a3": row(revision)}
+    assert (
+        restart_permits.RestartPermitIssuer().decide("a2", request, wanted, rows.get, 0.0, revisions)
+        == awaited
+    )
+
+
 def test_each_application_has_its_own_permits_and_its_own_progress():
     def decide(server, application, **rows):
         request = restart_permits.Request(5, "", 1, ((f"shop{server}", "shop"),), application=application)
