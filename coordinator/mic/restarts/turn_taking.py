@@ -59,6 +59,9 @@ class TurnTaking:
                     or (restart.server.name, role.name) not in stopping
                 ):
                     continue
+                if program.action == forecast.STOP and _closes_site(restart, role):
+                    turns.append(False)
+                    continue
                 name = self._set_of(role, is_stage=restart.owed is None)
                 sites = self._replicas[name]
                 is_elsewhere = len(sites) > 1 and keep_per != replica_sets.SITE
@@ -94,6 +97,11 @@ class TurnTaking:
         return len(staying) > 1 and all(
             after[name] == before[name] or after[name] not in held for name in staying
         )
+
+
+def _closes_site(restart: projection.Restart, role: _Role) -> bool:
+    """Return whether a restart removes a role together with its site, whose servers then wait for no replica."""
+    return restart.new_document is not None and role.site not in restart.new_document.sites
 
 
 def _ports_of_separate_copies(

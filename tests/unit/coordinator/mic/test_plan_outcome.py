@@ -196,3 +196,16 @@ async def test_the_plan_does_not_show_the_schema_that_the_compiler_has_chosen():
     page = (await plan_of(teams, source()))["text"]
     assert "applications.shop" in page
     assert "schema" not in page
+
+
+async def test_the_plan_promises_no_turns_to_a_site_that_it_closes():
+    def close(plain):
+        del plain["sites"]["a"]
+        for server, roles in plain["structure"].pop("a").items():
+            del plain["servers"][server]
+            for role in roles:
+                del plain["roles"][role]
+
+    chain = await branches.Chain().open()
+    response = await chain.change(branches.document(change=close), 0, keep=1, dry_run=True)
+    assert [group["takes_turns"] for group in response["forecast"]["restarts"]] == [False]
