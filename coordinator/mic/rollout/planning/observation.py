@@ -125,9 +125,8 @@ class Observer:
         for server in filter(view.targets.__contains__, record.servers):
             entry, facts = view.targets[server], view.facts[server]
             is_exempt = server in skipped or entry.site in frozen
-            actual = _verdict(
-                view, server, attribution, now
-            )  # a skipped or frozen server can still prove its stage
+            # A skipped or frozen server can still prove its stage.
+            actual = _verdict(view, server, attribution, now, is_active=record.activated)
             health = _Health.MAINTENANCE if is_exempt else actual.health
             released = is_released_to_server(ctx, record, server)
             is_exposed = released and server in on_probation and not view.is_waiting_for_window(server)
@@ -262,17 +261,25 @@ def _has_started(facts: convergence.Facts, record: Record) -> bool:
 
 
 def _verdict(
-    view: convergence.Convergence, server: names.ServerId, attribution: faults.FailureAttributor, now: float
+    view: convergence.Convergence,
+    server: names.ServerId,
+    attribution: faults.FailureAttributor,
+    now: float,
+    *,
+    is_active: bool,
 ) -> faults.ServerVerdict:
     facts = view.facts[server]
     if server in view.in_maintenance or view.keeps_newer_revision(server):
         return faults.ServerVerdict(_Health.MAINTENANCE)
     if facts.links and view.is_waiting_for_window(server):
-        # A failure on an earlier revision counts only if that revision has the release, and the wait is for a later change.
+        # An earlier revision counts only if it has the release, and the wait is for a later change. Once the release
+        # is active, its rollout has no reason to wait for that change.
         own = attribution.verdict(server, now) if attribution.has_started(server) else None
-        return (
-            own if own is not None and own.health is _Health.FAILED else faults.ServerVerdict(_Health.WAITING)
-        )
+        if own is not None and (
+            own.health is _Health.FAILED or (is_active and own.health is _Health.HEALTHY)
+        ):
+            return own
+        return faults.ServerVerdict(_Health.WAITING)
     if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
         if view.expected.is_reached_by_staged_rollout(server) and not attribution.has_started(
             server
