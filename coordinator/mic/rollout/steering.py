@@ -285,6 +285,7 @@ async def _abort_owed(
 ) -> forecast_types.Forecast:
     txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications), caller)
     await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
+    await shared_windows.check_undo(txn.ctx, txn.state)
     predicted = undo_notes.add_abort_note(ctx, await forecast.predict_for_transaction(txn), record, txn.state)
     if not dry_run:
         await txn.commit()
@@ -328,6 +329,7 @@ async def _perform_action(
     before = record
     if result is State.ABORTED:
         record = await engine.revert(txn, record, reason, engine.ABORTED)
+        await shared_windows.check_undo(ctx, txn.state)
     else:
         record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
         if record.migration is not None and result is State.RUNNING:

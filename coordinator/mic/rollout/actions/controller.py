@@ -12,7 +12,7 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
-from coordinator.mic.rollout.planning import observation, owed_releases, returns, shared_holds
+from coordinator.mic.rollout.planning import observation, owed_releases, returns, shared_holds, shared_windows
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
@@ -170,6 +170,7 @@ async def _stop_or_revert_owed(
             txn.operations.append(await reverts.record_operation(ctx, record, reason))
             await engine.revert_owed(txn, reverted, message, engine.FAILED)
             await txn.limit_to_team(record, is_revert=True)
+            await shared_windows.check_undo(ctx, txn.state)
             await txn.for_whole_system()
         except (errors.RefusedError, errors.NotFoundError) as problem:
             reason = f"{reason}; the automatic revert is not possible: {problem.message}"
@@ -245,6 +246,8 @@ async def commit_decision(
     try:
         txn.save(await _apply_decision(txn, record, decision, observed))
         await txn.limit_to_team(record, is_revert=isinstance(decision, decide.Revert))
+        if isinstance(decision, decide.Revert):
+            await shared_windows.check_undo(ctx, txn.state)
         await txn.for_whole_system()
     except (errors.RefusedError, errors.NotFoundError) as problem:
         is_temporary = isinstance(problem, request.RuleViolationError) and returning.may_pass_after_reconnect(

@@ -17,6 +17,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, conditions, shared_holds, windows
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request, write_back
+from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import objects, restarts
 
 _Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
@@ -237,6 +238,30 @@ async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> 
     for call in await waiting_calls(ctx):
         if (call.caller.application in opened) != (call.callee.application in opened):
             raise _separation_error(call, "to start both applications, omit --app and --revision")
+
+
+async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> None:
+    """Reject an abort or a revert that leads to the state `after`, if it starts only one side of a waiting call. An undo
+    has no window and keeps the later changes, so its restarts take the new address or port along.
+    """
+    if after.version == ctx.state.version or write_back.target_of(ctx.state).unconfirmed is not None:
+        return  # nothing can prevent the withdrawal of a staged or an unconfirmed revision
+
+    def switches(side: _Side) -> bool:
+        if side.application not in ctx.applications:
+            return False
+        restart = pending.restart_of(side.ctx, side.server, after)
+        return restart is None or (
+            not restart.conditions.period and restart.revision >= after.version.revision
+        )
+
+    for call in await waiting_calls(ctx):
+        if call.value_in(after.expanded) == call.value and switches(call.caller) != switches(call.callee):
+            raise _separation_error(
+                call,
+                "first abort the waiting change, which `tiercast rollout` lists; or start it with "
+                "`tiercast rollout resume --now`, and then use `tiercast rollback`",
+            )
 
 
 def _common_window(call: Call) -> str:

@@ -196,7 +196,7 @@ def _releases(records, request, stopped):
     """Return whether a request also starts the earlier changes for which the stopped program waits."""
     if "--urgent" in request.words:
         return request.kind == "rollback" or _affects(records, request, stopped.server)
-    if _is_at_once(request):
+    if _is_at_once(request) or (request.kind == "abort" and _takes_along(request, stopped)):
         return True
     if request.parts and changes.is_migration(request) and "ahead of the window" in request.output:
         return records.excuse("P14: can start their waiting releases")
@@ -204,6 +204,17 @@ def _releases(records, request, stopped):
         return False
     return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(
         request, stopped.site
+    )
+
+
+def _takes_along(request, stopped):
+    """Return whether a forecast restarts a program without a window, and names the waiting changes that it starts."""
+    return any(
+        (server["server"], program["role"]) == (stopped.server, stopped.role)
+        for group in (request.forecast or {}).get("restarts", ())
+        if group["waiting_revisions"] and not group["window"]
+        for server in group["servers"]
+        for program in server["programs"]
     )
 
 
