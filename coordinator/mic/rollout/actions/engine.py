@@ -22,6 +22,7 @@ from coordinator.mic.rollout.actions import transaction, undo_notes
 from coordinator.mic.rollout.planning import (
     conditions,
     faults,
+    lost_canaries,
     owed_releases,
     policy_inputs,
     replicas,
@@ -311,7 +312,7 @@ async def overtake_rollout(
     on_canaries: tuple[diff.RoleChange, ...] = ()
     if amendment is not None:
         on_canaries = _changes_on_canaries(txn.ctx, record, amendment.difference, revision.difference)
-        record = strategy.without_canaries(txn.ctx, record, amendment.excluded, amendment.programs)
+        record = lost_canaries.reassign(txn.ctx, record, amendment.before, amendment.after)
     await activate_without_rollout(
         txn, revision, policy, staged=0 if staged is None else old, on_canaries=on_canaries
     )

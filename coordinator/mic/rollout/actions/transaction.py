@@ -21,6 +21,7 @@ from coordinator.mic.restarts import earlier_revisions, pending
 from coordinator.mic.rollout.actions import history_entries, state_writes
 from coordinator.mic.rollout.planning import (
     faults,
+    lost_canaries,
     owed_releases,
     platform_waits,
     restart_queue,
@@ -522,12 +523,14 @@ class Transaction:
                 after.prepared.record.digest if after.prepared else after.content.digest
             )
             await self._prepare_shared_revision(
-                await composition.combined_staged_document(view, own, self.secrets)
+                await composition.combined_staged_document(view, own, self.secrets), view.track
             )
         self.state = await shared_holds.hold_both_sides(self.ctx, self.state)
 
-    async def _prepare_shared_revision(self, document: document_source.Prepared) -> None:
-        """Prepare the revision that carries all staged releases, and let each of them continue with it."""
+    async def _prepare_shared_revision(self, document: document_source.Prepared, track: str) -> None:
+        """Prepare the revision that carries all staged releases, and let each of them continue with it. `track` is the
+        one that has changed.
+        """
         staged = {name: record for name, latest in self.state.tracks.items() if (record := latest.staged)}
         for record in staged.values():
             self.record_outcome(record, convergence.RolloutState.SUPERSEDED)
@@ -535,6 +538,11 @@ class Transaction:
         difference = await plan.run_in_thread_if_large(
             document, diff.difference, self.state.document, document.document, self.ctx.catalogue
         )
+        if self.state.version != self.ctx.state.version:
+            passed = {name: record for name, record in staged.items() if name != track}
+            staged |= await lost_canaries.reassign_on_other_tracks(
+                self.ctx, passed, (self.state.document, document.document), difference
+            )
         self._update(prepared=None)
         self._documents[document.digest] = (
             document  # the revision gets a new number, even for the same document

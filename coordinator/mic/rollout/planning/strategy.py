@@ -1,6 +1,6 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -106,38 +106,6 @@ def with_steps(
         promoted=windows.promoted_servers(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
     )
-
-
-def without_canaries(
-    ctx: context.RequestContext,
-    record: Record,
-    excluded: Collection[names.ServerName],
-    programs: Mapping[names.ServerName, frozenset[str]],
-) -> Record:
-    """Move the servers that can no longer test a release from the unfinished stages to the last one. If a stage loses its
-    last server, or the last one that tests one of the release's `programs`, the next stage needs an operator's approval.
-    """
-    targets = ctx.convergence.targets
-    ids = {server for server, entry in targets.items() if entry.name in excluded}
-
-    def programs_of(servers: Collection[names.ServerId]) -> set[str]:
-        return {name for one in servers if one in targets for name in programs.get(targets[one].name, ())}
-
-    steps, moved = list(record.steps), list[names.ServerId]()
-    for index in range(record.step, len(steps) - 1):
-        step, following = steps[index], steps[index + 1]
-        moved += (server for server in step.servers if server in ids)
-        steps[index] = msgspec.structs.replace(
-            step, servers=tuple(one for one in step.servers if one not in ids)
-        )
-        followers = {server for later in steps[index + 1 :] for server in later.servers} - ids
-        untested = programs_of(step.servers) - programs_of(steps[index].servers)
-        is_emptied = bool(step.servers) and not steps[index].servers
-        if (is_emptied and followers) or untested & programs_of(followers):
-            preconditions = tuple(dict.fromkeys((Precondition.APPROVAL, *following.preconditions)))
-            steps[index + 1] = msgspec.structs.replace(following, preconditions=preconditions)
-    steps[-1] = msgspec.structs.replace(steps[-1], servers=(*steps[-1].servers, *moved))
-    return msgspec.structs.replace(record, steps=tuple(steps))
 
 
 def _preconditions(

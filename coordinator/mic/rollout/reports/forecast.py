@@ -67,7 +67,9 @@ async def predict_for_transaction(
         ctx = tracks.context_for_track(txn.ctx, name if own is not None and own.staged else track, (name,))
         after = tracks.project_state(whole, ctx.track, frozenset((name,)))
         views.append((ctx, msgspec.structs.replace(after, prepared=whole.prepared)))
-    return await _forecast(txn.ctx, txn.state, views, proposal)
+    predicted = await _forecast(txn.ctx, txn.state, views, proposal)
+    notes = (*forecast_notes.for_other_tracks(txn.ctx, whole), *predicted.notes)
+    return msgspec.structs.replace(predicted, notes=notes)
 
 
 def _changes_windows(old: model.Document, new: model.Document) -> bool:

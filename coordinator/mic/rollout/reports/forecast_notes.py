@@ -10,7 +10,7 @@ from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.restarts import projection, rotations, urgent_fixes
-from coordinator.mic.rollout.planning import replicas, strategy
+from coordinator.mic.rollout.planning import lost_canaries, replicas, strategy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
@@ -41,7 +41,8 @@ def for_restarts(
     if proposal is not None:
         omitted = strategy.migration_warnings(ctx, proposal.policy, proposal.migration_steps)
         yield from (forecast.Note(STAGES, message) for message in omitted)
-        yield from (forecast.Note(STAGES, message) for message in _emptied_stage_notes(after, proposal))
+        if proposal.amendment is not None:
+            yield from _emptied_stage_notes(proposal.running, after.latest_rollout.staged, "the release")
     yield from _older_agent_notes(moved)
     yield from _postponing_program_notes(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
@@ -149,8 +150,9 @@ def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterat
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
         yield f"the staged rollout of revision {running.first_version.revision} continues, and includes this change"
-        if proposal.amendment is not None and proposal.amendment.excluded:
-            yield f"these servers no longer get the whole release: {wording.listing(sorted(proposal.amendment.excluded))}"
+        amendment = proposal.amendment
+        if amendment and (excluded := lost_canaries.excluded_servers(amendment.before, amendment.after)):
+            yield f"these servers no longer get the whole release: {wording.listing(sorted(excluded))}"
     elif proposal.migration_steps and policy.stages:
         yield "each step is rolled out in stages if its changes allow that"
     elif (
@@ -165,9 +167,18 @@ def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterat
         yield "--stage-time has no effect, because the change has neither stages nor --auto-revert"
 
 
-def _emptied_stage_notes(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
-    old, new = proposal.running, after.latest_rollout.staged
-    if proposal.amendment is None or old is None or new is None:
+def for_other_tracks(ctx: context.RequestContext, whole: mic_state.State) -> Iterator[forecast.Note]:
+    """Yield the notes about the staged releases of other tracks, given the state of the whole system after a change."""
+    for name, latest in ctx.root.state.tracks.items():
+        if name != ctx.track and name in whole.tracks and (record := latest.staged) is not None:
+            release = f"the release of {wording.listing(record.applications)}"
+            yield from _emptied_stage_notes(record, whole.tracks[name].staged, release)
+
+
+def _emptied_stage_notes(
+    old: rollout_record.Record | None, new: rollout_record.Record | None, release: str
+) -> Iterator[forecast.Note]:
+    if old is None or new is None:
         return
     approval = rollout_record.Precondition.APPROVAL
     for earlier, planned, step, following in zip(
@@ -177,9 +188,13 @@ def _emptied_stage_notes(after: mic_state.State, proposal: request.Proposal) -> 
             continue
         outcome = f"so the rollout pauses before stage {following.stage}"
         if not step.servers:
-            yield f"no server of stage {step.stage} tests the release any more, {outcome}"
+            yield forecast.Note(
+                STAGES, f"no server of stage {step.stage} tests {release} any more, {outcome}"
+            )
         elif approval not in planned.preconditions:
-            yield f"stage {step.stage} no longer tests every program of the release, {outcome}"
+            yield forecast.Note(
+                STAGES, f"stage {step.stage} no longer tests every program of {release}, {outcome}"
+            )
 
 
 def _auto_revert_notes(record: rollout_record.Record) -> Iterator[str]:

@@ -8,7 +8,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.config import applications, expansion, model, release_labels, replica_sets, rollout_settings
+from coordinator.config import applications, expansion, model, release_labels, rollout_settings
 from coordinator.config.changes import diff
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, plan, secret_pins
@@ -16,7 +16,7 @@ from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import composition, overtaking, pins, request, routing, scopes
+from coordinator.mic.rollout.tracks import composition, overtaking, pins, request, routing
 from coordinator.mic.state.rollout_record import Record
 
 _Prepared = document_source.Prepared
@@ -180,24 +180,7 @@ async def describe_amendment(
     if not (difference.roles or await pins.find_edits(staged.texts, staged.texts, later.texts)):
         return None
     release = await _difference(ctx, ctx.state.document, staged.document)
-    old = scopes.count_values_by_server(release)
-    new = scopes.count_values_by_server(await _difference(ctx, now.document, later.document))
-    return request.Amendment(
-        difference, frozenset(old - new), _replica_sets_by_server(ctx.state.expanded, release)
-    )
-
-
-def _replica_sets_by_server(
-    active: expansion.Expanded, difference: diff.Difference
-) -> dict[names.ServerName, frozenset[str]]:
-    """Return the replica sets whose roles a change alters on each server."""
-    result: dict[names.ServerName, frozenset[str]] = {}
-    for change in difference.roles:
-        placed = active.roles.get(change.role)
-        name = replica_sets.name_of(active, placed) if placed else change.template or f"role {change.role}"
-        for location in filter(None, (change.old, change.new)):
-            result[location.server] = result.get(location.server, frozenset()) | {name}
-    return result
+    return request.Amendment(difference, release, await _difference(ctx, now.document, later.document))
 
 
 async def servers_waiting_for_pin(

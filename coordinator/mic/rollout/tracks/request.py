@@ -2,8 +2,6 @@
 (`Proposal`).
 """
 
-from collections.abc import Mapping
-
 import msgspec
 
 from coordinator import errors, names
@@ -91,10 +89,9 @@ class Amendment(msgspec.Struct, frozen=True):
 
     difference: diff.Difference
     """The difference between the old and the new document of the release."""
-    excluded: frozenset[names.ServerName]
-    """The servers that no longer get the whole release, so that they cannot test it."""
-    programs: Mapping[names.ServerName, frozenset[str]]
-    """The replica sets that the release has altered on each server so far."""
+    before: diff.Difference
+    after: diff.Difference
+    """What the release alters in the active document, before and after the change."""
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
