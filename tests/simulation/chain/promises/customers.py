@@ -126,13 +126,20 @@ def check_stops(records):
         restarting = [
             run.previous
             for run in others
-            if run.previous is not None and run.previous.stopped_at <= now < run.ready_at < math.inf
+            if run.previous is not None
+            and run.previous.stopped_at <= now < run.ready_at < math.inf
+            and not _is_removed(records, run.role, now)
         ]
         if restarting and _promises_keep(records, stopped) and not _is_exempt(records, stopped):
             raise BrokenPromiseError(
                 "P10",
                 f"{stopped.role} and {restarting[0].role} were closed together, although `keep` is in force",
             )
+
+
+def _is_removed(records, role, now):
+    """Return whether the operator has removed a role. If an undo brings it back later, it has not merely restarted."""
+    return role not in [one for one in records.before(now).accepted() if one.kind == "apply"][-1].programs
 
 
 def _promises_keep(records, stopped):
