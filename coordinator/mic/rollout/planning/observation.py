@@ -25,6 +25,7 @@ from coordinator.propagation.protocol import effective, messages, restarts
 from coordinator.support import wording
 
 CHECK_S = 30.0  # a server that has not checked the revision by then is evaluated by how it runs the revision
+RETURN_S = 120.0  # a canary that cannot get its turn may need the new release for that
 PLANNING_SHARE = 10  # planning for thousands of servers is slow, so it gets at most a tenth of the time
 
 _Sync, _Health = convergence.Sync, decide.Health
@@ -445,7 +446,36 @@ async def _wait_for_reconnecting(
     return None
 
 
-PRECONDITIONS: tuple[Check, ...] = (_wait_for_freeze, _check_servers_can_run, _wait_for_reconnecting)
+async def _wait_for_former_canaries(
+    ctx: context.RequestContext, record: Record, observed: decide.Observed
+) -> decide.Wait | None:
+    """Let the canaries of a withdrawn release finish their turns. The window of this rollout would otherwise apply to
+    their return, and their site would run two versions until it opens.
+    """
+    is_late = ctx.clock.monotonic() - ctx.rollout_progress.since >= RETURN_S
+    if is_late or not (record.policy.window and needs_server_checks(ctx, record)):
+        return None
+    withdrawn = [owed for owed in pending.changes_of(ctx, ctx.state) if owed.change.withdrawn]
+    canaries = sorted(
+        {
+            server.name
+            for owed in withdrawn
+            for server in observed.servers.values()
+            if server.name in owed.servers
+            and ctx.convergence.facts[server.id].links
+            and pending.running_revision(ctx, server.id, owed.change.application) == owed.change.revision
+        }
+    )
+    text = f"waiting up to {RETURN_S:.0f} s for {wording.listing(canaries, 3)} to return from a withdrawn release"
+    return decide.Wait("checks", text) if canaries else None
+
+
+PRECONDITIONS: tuple[Check, ...] = (
+    _wait_for_freeze,
+    _check_servers_can_run,
+    _wait_for_reconnecting,
+    _wait_for_former_canaries,
+)
 """The checks that run, in this order, before a step releases or activates anything. They run under the write
 lock, so they must not wait for the network. A check that returns `Stop` fails the step.
 """
