@@ -155,18 +155,23 @@ class SiteRevisionLookup:
             )
 
         older = sorted(version for version in peers if version < wanted.version)
+        is_reported = found is not None
         for version in older:
             if found is not None and version <= found.content.version:
                 continue
-            newer = await self._from_peers(application, version, peers[version].values())
-            if newer and (found is None or evidence.shows_switch(read(found), read(newer), peers[version])):
-                found = newer
+            if (package := await self._from_peers(application, version, peers[version].values())) is None:
+                continue
+            # The server owes all changes since its last report, but the target may list them under a later revision.
+            newer = read(package)
+            owed_until = wanted if is_reported else newer
+            if found is None or evidence.shows_switch(read(found), newer, peers[version], owed_until):
+                found = package
         if found is None and older:
             _raise_unreachable("no server of the site has supplied its revision")
         if found is None or found.content.version >= wanted.version:
             return None
         finished = peers.get(wanted.version)
-        return None if finished and evidence.shows_switch(read(found), wanted, finished) else found
+        return None if finished and evidence.shows_switch(read(found), wanted, finished, wanted) else found
 
     async def _from_peers(
         self, application: str, version: names.Version, addresses: Iterable[str]

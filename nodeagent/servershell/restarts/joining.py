@@ -67,12 +67,16 @@ class Evidence:
         self._policy = target.restart_policy or objects.RestartPolicy("")
         self._servers = site_reader.server_names(active_body)
 
-    def shows_switch(self, old: Revision, new: Revision, running_new: Collection[names.ServerName]) -> bool:
-        """Return whether this server should skip `old`, given that the peers `running_new` have started `new`."""
+    def shows_switch(
+        self, old: Revision, new: Revision, running_new: Collection[names.ServerName], owed_until: Revision
+    ) -> bool:
+        """Return whether this server should skip `old`, given that the peers `running_new` have started `new`. The
+        server's pending changes up to `owed_until` decide whether it had to wait.
+        """
         own, documents = self._own.name, (old.excerpt, new.excerpt)
         if not self._affects(*documents, own):
             return True
-        shared, owed = rotation.for_switch(*documents, own), self._conditions(own, old, new)
+        shared, owed = rotation.for_switch(*documents, own), self._conditions(own, old, owed_until)
         if shared is not None and any(peer in shared.partners for peer in running_new):
             return True
         if shared is None and owed is None:
