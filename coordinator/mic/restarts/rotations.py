@@ -91,10 +91,15 @@ def _owing_rotation_by_site(
 
 
 def servers_pulled_into_rotation(
-    ctx: context.RequestContext, changed: Collection[names.ServerName]
+    ctx: context.RequestContext, changed: Collection[names.ServerName], *, replaces_staged: bool = False
 ) -> set[names.ServerName]:
-    """Return all servers that must start a waiting rotation if the servers in `changed` restart."""
-    groups = _owing_rotation_by_site(ctx, pending.changes_of(ctx, ctx.state))
+    """Return all servers that must start a waiting rotation if the servers in `changed` restart. A change that
+    `replaces_staged` ends a rotation that is still staged, so that rotation binds no server.
+    """
+    changes, active = pending.changes_of(ctx, ctx.state), ctx.state.version.revision
+    groups = _owing_rotation_by_site(
+        ctx, (owed for owed in changes if not replaces_staged or owed.change.revision <= active)
+    )
     return {server for group in groups if not group.isdisjoint(changed) for server in group}
 
 

@@ -23,6 +23,7 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
 from coordinator.mic.rollout.tracks import overtaking, precedence, request, routing
 from coordinator.mic.state import migrations, rollout_record
+from coordinator.support import wording
 
 
 class _Course(msgspec.Struct, frozen=True):
@@ -175,6 +176,12 @@ async def _add_context_warnings(
     record = ctx.state.latest_rollout.in_progress
     if course.replaces and record is not None and not change.withdraws_release:
         warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
+    if secrets := await precedence.withdrawn_rotations(ctx, change):
+        message = (
+            f"this change ends the staged rotation of {wording.listing(secrets)}, so the old values stay in force; "
+            "repeat the rotation afterwards"
+        )
+        warnings += (transition.RuleWarning("replace", message),)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings += (
             *await undone.warnings(ctx, document, change_plan.difference),

@@ -289,7 +289,7 @@ def affected_servers(
     """
     changed, bound = conditions.changed_servers(difference), rotations.servers_sharing_secret(ctx, difference)
     if policy is not None and not policy.from_document:
-        bound |= rotations.servers_pulled_into_rotation(ctx, changed)
+        bound |= rotations.servers_pulled_into_rotation(ctx, changed, replaces_staged=bool(policy.stages))
     changed |= bound
     changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
     convergence = ctx.convergence

@@ -218,6 +218,14 @@ async def hurries_staged_pin(
     )
 
 
+async def withdrawn_rotations(ctx: context.RequestContext, change: request.ChangeRequest) -> list[str]:
+    """Return the secrets whose staged rotation a change ends with `--replace`, without rotating them itself."""
+    record = ctx.state.latest_rollout.staged
+    if record is None or not change.options.replace or (release := await _load_release(ctx, record)) is None:
+        return []
+    return sorted(set(await _rotated_secrets(ctx, release)) - {one.secret.name for one in change.rotations})
+
+
 async def replaces_release(
     ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared
 ) -> bool:

@@ -278,6 +278,17 @@ async def test_a_staged_rotation_is_neither_passed_by_its_own_secret_nor_replace
     assert (await teams.apply(source("2", "1", *changes), **SHOP))[0] == "conflict"
 
 
+@pytest.mark.parametrize(("version", "options"), [("2", {}), ("1", {}), ("2", {"at_once": True})], ids=str)
+async def test_a_change_warns_if_it_replaces_a_staged_rotation(version, options):
+    changes = NIGHTLY, with_secret("shop")
+    teams = await two_teams.Teams(secret_world.World()).open(source("1", "1", *changes))
+    assert (await rotate(teams, "shop"))[0] == ""
+    response = await teams.change(source(version, "1", *changes), replace=True, **options)
+    await finish(teams)
+    assert secret_versions(teams) == [1, 1]
+    assert any("ends the staged rotation of shop" in one for one in response["warnings"])
+
+
 # --- replace ----------------------------------------------------------------------------------------------------------
 
 
