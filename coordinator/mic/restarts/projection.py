@@ -403,6 +403,8 @@ class RestartPredictor:
         wanted, staged = self._after.revision(server), self._staged
         own = self._revisions.programs(server, self._before.revision(server), wanted)
         first = self._restart(server, self._after, wanted, own)
+        if own and first is not None and first.timing.when != forecast.NOW:
+            yield from self._return_of_starting_canary(server, wanted, own)
         if staged is None or wanted == staged.revision:
             yield from filter(None, (first,))
             return
@@ -425,6 +427,19 @@ class RestartPredictor:
                 later = msgspec.structs.replace(later, cause=forecast.WAITING, waiting_revisions=(release,))
         if later is not None:
             yield self._in_stage(later, staged)
+
+    def _return_of_starting_canary(self, server: Server, wanted: int, own: Programs) -> Iterator[Restart]:
+        """Yield the return of a canary that may be starting a withdrawn revision at this moment. Once it has started that
+        revision, it no longer waits for the window of an earlier change.
+        """
+        staged = self._before.revision(server)
+        if server.runs == staged or not self._is_withdrawn(staged):
+            return
+        is_due = self._before.timing(server, staged, self._revisions.document(staged)).when == forecast.NOW
+        started = msgspec.structs.replace(server, runs=staged, since=staged)
+        restart = self._switch(started, self._after, wanted, _mark_uncertain(own), is_own=True)
+        if is_due and restart.timing.when == forecast.NOW:
+            yield restart
 
     def after_joining(self, server: Server, owed: objects.RestartConditions) -> Iterator[Restart]:
         """Yield the restart that a server owes if it enrolls before the staged revision becomes active."""
