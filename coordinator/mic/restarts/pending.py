@@ -263,6 +263,23 @@ def restart_of(
     return _restart_of(ctx, server, state, _decode_cache(ctx, state))
 
 
+def has_conditions(
+    ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, application: str = ""
+) -> bool:
+    """Return whether a server owes a restart with conditions under `state`, for one `application` or for any."""
+    if not application:
+        return restart_of(ctx, server, state) is not None
+    assert state.content.target is not None
+    entry, target = ctx.convergence.targets[server], state.content.target.content
+    own = by_application.target_for_application(target, application)
+    wanted = effective.running_revision(own, server, entry.site).revision
+    running = running_revision(ctx, server, application)
+    return any(
+        one.application in {"", application} and restarts.applies_to_switch(one, running, wanted)
+        for one in _decode_cache(ctx, state).by_server.get(entry.name, ())
+    )
+
+
 def _restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _DecodeCache
 ) -> Restart | None:

@@ -85,16 +85,21 @@ async def mark_replaced_releases(ctx: context.RequestContext, state: mic_state.S
     return tuple(result)
 
 
-def _held_servers(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerId]:
-    """Return the servers that owe a paused or stopped release. A paused release by site finishes the sites that it
-    has begun.
+def _held_servers(
+    ctx: context.RequestContext, state: mic_state.State, application: str = ""
+) -> frozenset[names.ServerId]:
+    """Return the servers that owe a paused or stopped release, or its part for one `application`. A paused release by
+    site finishes the sites that it has begun.
     """
     result: set[names.ServerId] = set()
     for record in state.latest_rollout.owed:
         if not record.is_halted or record.is_replaced:
             continue
+        if application and record.applications and application not in record.applications:
+            continue
         view = tracks.context_for_release(ctx, record).convergence
-        servers, begun = unstarted_servers(view, record, record.owing), set[str]()
+        own = tracks.context_for_track(ctx, ctx.track, (application,)).convergence if application else view
+        servers, begun = unstarted_servers(own, record, record.owing), set[str]()
         if record.policy.by_site and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
             begun = {
@@ -175,21 +180,24 @@ def hold_for_passing_changes(
 
 def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.RestartPolicy | None:
     """Return the restart policy of `state` with a pending change for each held server that has none. A server obeys
-    a hold only if its restart has conditions.
+    a hold only if its restart has conditions, and it checks each application separately.
     """
     assert state.content.target is not None
-    view = ctx.convergence
-    free = [server for server in _held_servers(ctx, state) if pending.restart_of(ctx, server, state) is None]
-    changes = pending.changes_of(ctx, state)
-    added = frozenset(
-        view.targets[one].name for one in free if pending.running_revision(ctx, one) < state.version.revision
-    )
+    changes, added = pending.changes_of(ctx, state), []
+    is_joint = len(ctx.applications) > 1
+    for own in tracks.each_application(ctx) if is_joint else (ctx,):
+        name = "".join(own.applications) if is_joint else ""
+        servers = frozenset(
+            own.convergence.targets[server].name
+            for server in _held_servers(ctx, state, name)
+            if pending.running_revision(own, server) < state.version.revision
+            and not pending.has_conditions(ctx, server, state, name)
+        )
+        change = objects.PendingChange(state.version.revision, objects.RestartConditions(), application=name)
+        added += [pending.PendingChange(change, servers)] if servers else []
     if not added:
         return state.content.target.content.restart_policy
-    entry = pending.PendingChange(
-        objects.PendingChange(state.version.revision, objects.RestartConditions()), added
-    )
-    return conditions.with_changes(state, (*changes, entry))
+    return conditions.with_changes(state, (*changes, *added))
 
 
 async def is_overwritten_untried(
