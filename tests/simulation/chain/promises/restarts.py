@@ -1,5 +1,7 @@
 """P3: a program restarts only if a change or a failure says so."""
 
+import re
+
 from tests.simulation.chain.promises import addresses, changes, refreshes
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -67,16 +69,22 @@ def check_stop(records, run):
 def _may_have_changed(records, run):
     """Return whether a request since the one that the program runs, or an undo, wants something else of its role."""
     requests = records.accepted()
-    own = (at for at, one in enumerate(requests) if one.programs.get(run.role, (None,))[0] == run.settings)
+    own = (at for at, one in enumerate(requests) if _runs_request(run, one))
     first = next(own, None)
     if first is None:
-        return True  # an undo has combined the settings of several requests
+        return True  # an undo, or a change that has passed a rollout, has combined the settings of several requests
     later = requests[first:]
     if any(one.programs.get(run.role) != later[0].programs[run.role] for one in later):
         return True
     differs = any(one.programs.get(run.role) != later[0].programs[run.role] for one in requests)
     is_staged = any(later[0].option(name) for name in ("stages", "by"))
     return differs and any(changes.can_undo(one) or (is_staged and one.kind == "restore") for one in later)
+
+
+def _runs_request(run, request):
+    """Return whether a request defines the settings and the port with which a program runs."""
+    settings, definition = request.programs.get(run.role, (None, ""))
+    return settings == run.settings and (not run.port or str(run.port) in re.findall(r"\d+", definition))
 
 
 def _is_in_group(records, run):
