@@ -26,7 +26,7 @@ from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy
 from coordinator.propagation import role_states
 from coordinator.propagation.failover import departures
-from coordinator.propagation.protocol import objects, restarts
+from coordinator.propagation.protocol import by_application, effective, objects, restarts
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -142,7 +142,44 @@ def _changes_after_activation(
         for part in (earlier, later)
     )
     own = _pending_entries(ctx, change, (*earlier, *later), is_active=True)
-    return (*earlier, *later, *own) if staged else (*earlier, *own, *later)
+    if not staged:
+        return (*earlier, *own, *later)
+    return (*earlier, *_with_fix_before_stage(ctx, (*later, *own), own, staged))
+
+
+def _with_fix_before_stage(
+    ctx: context.RequestContext,
+    changes: Sequence[pending.PendingChange],
+    passing: Sequence[pending.PendingChange],
+    staged: int,
+) -> Sequence[pending.PendingChange]:
+    """Keep an urgent change from overriding the window of the `staged` revision on the servers that have yet to get that
+    revision. Such a server starts the urgent change alone, even if it learns of both at once.
+    """
+    urgent = {
+        one for owed in passing if restarts.overrides_halt(owed.change.conditions) for one in owed.servers
+    }
+    of_stage = [owed for owed in changes if owed.change.revision == staged and owed.change.conditions.period]
+    waiting = urgent.intersection(one for owed in of_stage for one in owed.servers)
+    if not waiting:
+        return changes
+    assert ctx.root.state.content.target is not None
+    target = by_application.target_for_application(
+        ctx.root.state.content.target.content, "".join(ctx.applications)
+    )
+    unreached = {
+        entry.name
+        for server, entry in ctx.convergence.targets.items()
+        if entry.name in waiting and not effective.is_reached_by_staged_rollout(target, server, entry.site)
+    }
+    first = (
+        pending.PendingChange(one.change, one.servers & unreached) for one in changes if one not in of_stage
+    )
+    rest = (
+        one if one in of_stage else pending.PendingChange(one.change, one.servers - unreached)
+        for one in changes
+    )
+    return [owed for owed in (*first, *rest) if owed.servers]
 
 
 def _may_end_application_waits(ctx: context.RequestContext, change: Change) -> bool:
