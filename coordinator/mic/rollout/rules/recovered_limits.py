@@ -4,12 +4,13 @@ and `keep`. The module is pure.
 A backup is usually older than these limits, so they come from the signed targets that the sites hold.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import applications as document_applications
+from coordinator.config import expansion, model, references
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.state import holds, records
 from coordinator.propagation import mirror
@@ -138,7 +139,61 @@ def with_return_conditions(
     """
     for view in _per_application_targets(lost):
         settings = _add_return_conditions(settings, view, restored, document, admissions)
-    return settings
+    if settings is None or not settings.pending or lost.early is None or not lost.applications:
+        return settings
+    return _with_calls_in_one_window(settings, document, _canaries(lost, admissions))
+
+
+def _canaries(
+    lost: objects.Target, admissions: Mapping[names.ServerId, mirror.SignedAdmission]
+) -> set[names.ServerName]:
+    members = (signed.content for signed in admissions.values())
+    return {
+        one.name for one in members if effective.is_reached_by_staged_rollout(lost, one.server_id, one.site)
+    }
+
+
+def _with_calls_in_one_window(
+    settings: objects.RestartPolicy, document: model.Document, canaries: Collection[names.ServerName]
+) -> objects.RestartPolicy:
+    """Let a caller and its callee leave a staged joint release together, because that release may have changed an address
+    or a port. After a recovery, the window of every earlier change applies again, even if a canary had started that change.
+    """
+    ordered, roles = sorted(document.servers), expansion.expand(document).roles
+    listed = [
+        (one, restarts.selected_servers(one, ordered)) for one in settings.pending or () if not one.withdrawn
+    ]
+
+    def wait_of(role: expansion.PlacedRole) -> tuple[str, int]:
+        name = document_applications.of_role(document, role.name)
+        own = [one for one, servers in listed if role.server in servers and one.application in {"", name}]
+        owed = restarts.combine_conditions(one.conditions for one in own)
+        return "" if owed is None else owed.period, max((one.revision for one in own), default=0)
+
+    needed: dict[tuple[str, str, int], set[names.ServerName]] = {}
+    for caller in (one for one in roles.values() if one.server in canaries):
+        name = document_applications.of_role(document, caller.name)
+        for callee in filter(None, (roles.get(references.role_of(one)) for one in caller.references)):
+            if callee.server not in canaries or document_applications.of_role(document, callee.name) == name:
+                continue
+            waiting, other = (callee, caller) if wait_of(callee)[0] else (caller, callee)
+            period, revision = wait_of(waiting)
+            if other.server is not None and period != wait_of(other)[0]:
+                key = (
+                    document_applications.of_role(document, other.name),
+                    period,
+                    max(revision, wait_of(other)[1]),
+                )
+                needed.setdefault(key, set()).add(other.server)
+    added = (
+        restarts.with_servers(
+            objects.PendingChange(revision, objects.RestartConditions(period), application=name),
+            servers,
+            ordered,
+        )
+        for (name, period, revision), servers in sorted(needed.items())
+    )
+    return msgspec.structs.replace(settings, pending=(*(settings.pending or ()), *added))
 
 
 def _add_return_conditions(
@@ -156,12 +211,7 @@ def _add_return_conditions(
         return settings
     servers = set(document.servers)
     if lost.early is not None and not is_replaced:
-        members = (signed.content for signed in admissions.values())
-        servers &= {
-            one.name
-            for one in members
-            if effective.is_reached_by_staged_rollout(lost, one.server_id, one.site)
-        }
+        servers &= _canaries(lost, admissions)
     is_overdue = lost.unconfirmed is not None
     conditions = objects.RestartConditions(
         "", keep.replicas, keep.per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
