@@ -213,11 +213,17 @@ async def _check_shared_windows(
     held = await shared_holds.held_calls(ctx)
     if caller.team is not None:  # a team's change waits on the servers that a joint release holds
         held = [one for one in held if one.halted_alone or not one.is_halted_jointly]
-    if calls or held:
+    staged = await shared_windows.staged_calls(ctx)
+    may_add_calls = ctx.state.latest_rollout.staged is not None and any(
+        one.document.document.applications != ctx.state.document.applications for one in parts
+    )
+    if calls or held or staged or may_add_calls:
         releases = [
             (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
         ]
         shared_windows.check(ctx, calls, held, releases)
+        staged = await team_limits.unprotected_calls(ctx, caller, staged)
+        await shared_windows.check_staged(ctx, staged, releases)
 
 
 async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Applied:

@@ -172,10 +172,17 @@ async def protect_due_references(txn: transaction.Transaction) -> None:
         )
 
 
+async def _align_undone_calls(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
+    for change, servers in await shared_windows.changes_after_undo(txn.ctx, txn.state, policy):
+        _add_pending(txn, change, servers)
+
+
 async def align_returning_calls(txn: transaction.Transaction, lost: model.Document | None) -> None:
     """Let both sides of a call return from a `lost` document in one window; see `shared_windows`."""
     ctx, needed = txn.ctx, await shared_windows.windows_after_overwrite(txn.ctx, lost)
     for (name, window), servers in sorted(needed.items()):
+        changes = shared_windows.without_urgency(ctx, pending.changes_of(ctx, txn.state), name, servers)
+        txn.set_restart_policy(conditions.with_changes(txn.state, changes))
         change = objects.PendingChange(
             txn.state.version.revision, objects.RestartConditions(window), application=name
         )
@@ -231,6 +238,7 @@ async def _activate(
     )
     restart_policy = conditions.restart_policy_for_activation(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), restart_policy)
+    await _align_undone_calls(txn, record.policy)
     _record_keep_in_history(txn, record.policy)
     record = _record_offline_servers(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
@@ -288,6 +296,7 @@ async def activate_without_rollout(
             txn.ctx, txn.state, change, undone=undone, staged=staged
         ),
     )
+    await _align_undone_calls(txn, policy)
     _record_keep_in_history(txn, policy)
 
 
@@ -543,6 +552,7 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
             ctx, record, txn.state.version, txn.state.content.digest, txn.state.rollout
         )
     document, staged = await overtaking.documents_undoing_owed_release(ctx, record)
+    await shared_windows.check_return(ctx, record, document.document)
     txn.end_owed(record)
     if running is None:
         txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))

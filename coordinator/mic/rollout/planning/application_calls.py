@@ -2,12 +2,12 @@
 current value of one. `shared_windows` and `shared_holds` keep the two sides of such a call together.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import applications, expansion, references
+from coordinator.config import applications, expansion, model, references
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.request import rollout as history
@@ -84,19 +84,33 @@ def in_state(ctx: context.RequestContext, state: mic_state.State) -> Iterator[Ca
 async def value_in_revision(call: Call, revision: int) -> str | None:
     """Return the value of a call's reference in a revision, or None if the revision lacks it or is not stored."""
     ctx = call.caller.ctx.root
-    cache, record = ctx.component(_ValuesByDocument), ctx.state.records.get(revision)
-    if record is None:
+    if (record := ctx.state.records.get(revision)) is None:
         return None
-    if record.digest not in cache:
-        if (document := await ctx.document(revision)) is None:
+    return await _value_in_document(call, record.digest, lambda: ctx.document(revision))
+
+
+async def with_staged_value(state: mic_state.State, call: Call) -> Call:
+    """Return a call with the value that a staged joint release gives it, or else the call itself."""
+    ctx, prepared = call.caller.ctx.root, state.prepared
+    if prepared is None or state.latest_rollout.staged is None:
+        return call
+    value = await _value_in_document(call, prepared.record.digest, lambda: ctx.decode_document(prepared.body))
+    return call if value is None else msgspec.structs.replace(call, value=value)
+
+
+async def _value_in_document(
+    call: Call, digest: names.Digest, load: Callable[[], Awaitable[model.Document | None]]
+) -> str | None:
+    ctx = call.caller.ctx.root
+    cache = ctx.component(_ValuesByDocument)
+    if digest not in cache:
+        if (document := await load()) is None:
             return None
         expanded = await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
         if len(cache) >= CACHED_DOCUMENTS:
             del cache[next(iter(cache))]
-        cache[record.digest] = {
-            name: one.references for name, one in expanded.roles.items() if one.references
-        }
-    return cache[record.digest].get(call.caller.placed.name, {}).get(call.reference)
+        cache[digest] = {name: one.references for name, one in expanded.roles.items() if one.references}
+    return cache[digest].get(call.caller.placed.name, {}).get(call.reference)
 
 
 def _stored_revision(side: Side) -> int:
@@ -120,6 +134,25 @@ def runs_unknown_revision(side: Side) -> bool:
     return membership.is_enrolled(server) and bool(is_recovered or health.has_ever_connected(ctx, server))
 
 
+def _offered_document(side: Side) -> tuple[names.Digest, bytes] | None:
+    """Return the digest and the body of the document that a side runs, if a site has offered it after a recovery."""
+    ack = side.ctx.convergence.facts[side.server].ack
+    body = None if ack is None else side.ctx.root.master.offers.bodies.get(ack.digest)
+    return None if ack is None or body is None else (ack.digest, body)
+
+
+def runs_lost_document(side: Side) -> bool:
+    """Return whether a side runs a revision that a recovery has lost, and of whose document nothing is known."""
+    version, state = pending.last_version(side.ctx, side.server), side.ctx.state
+    if version is None or version.generation == state.version.generation or _stored_revision(side):
+        return False
+    is_pruned = any(
+        one.generation == version.generation and one.revision > version.revision
+        for one in state.records.values()
+    )
+    return not is_pruned and _offered_document(side) is None
+
+
 async def may_lack_value(call: Call, side: Side) -> bool:
     """Return whether a side may still run with another value. A revision that is not stored counts as having the value
     only if the stored revisions before and after it both have it.
@@ -129,6 +162,12 @@ async def may_lack_value(call: Call, side: Side) -> bool:
         return await value_in_revision(call, _stored_revision(side)) not in {None, call.value}
     if ctx.convergence.keeps_newer_revision(side.server):
         return True
+    if (offered := _offered_document(side)) is not None:
+        digest, body = offered
+        return await _value_in_document(call, digest, lambda: ctx.decode_document(body)) not in {
+            None,
+            call.value,
+        }
     version, restart = pending.last_version(ctx, side.server), pending.restart_of(ctx, side.server)
     running = version.revision if version else restart.changes[0] - 1 if restart else 0
     stored = [one for one in ctx.state.records if not history.was_never_active(ctx, one)]

@@ -14,7 +14,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls
 from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import state as mic_state
-from coordinator.propagation.protocol import effective, objects, restarts
+from coordinator.propagation.protocol import by_application, effective, objects, restarts
 
 _Side = application_calls.Side
 
@@ -27,6 +27,8 @@ class _Position(msgspec.Struct, frozen=True):
     is_halted_jointly: bool
     fix: int
     """The revision with which the side would switch although it is halted, or 0."""
+    desired: int
+    """The revision that the side should run, which may be a staged one."""
 
     @property
     def is_held(self) -> bool:
@@ -47,22 +49,26 @@ def _own_hold(part: objects.Application) -> objects.HeldServers:
     return objects.HeldServers() if part.restart_policy is None else part.restart_policy.hold
 
 
+def _desired_revision(state: mic_state.State, side: _Side) -> int:
+    target = by_application.target_for_application(write_back.target_of(state), side.application)
+    site = side.ctx.convergence.targets[side.server].site
+    return effective.running_revision(target, side.server, site).revision
+
+
 async def _position(
     state: mic_state.State,
     call: application_calls.Call,
     side: _Side,
     listed: Sequence[pending.PendingChange],
 ) -> _Position:
-    target, running = write_back.target_of(state), side.running
+    target, running, desired = write_back.target_of(state), side.running, _desired_revision(state, side)
     part = next(one for one in target.applications if one.name == side.application)
-    site = side.ctx.convergence.targets[side.server].site
-    wanted = effective.running_revision(msgspec.structs.replace(target, early=part.early), side.server, site)
     changes = [
         one.change
         for one in listed
         if side.name in one.servers
         and one.change.application in {"", side.application}
-        and restarts.applies_to_switch(one.change, running, wanted.revision)
+        and restarts.applies_to_switch(one.change, running, desired)
     ]
     count = restarts.urgent_prefix_length(changes)
     fix = changes[count - 1].revision if count else 0
@@ -71,7 +77,7 @@ async def _position(
     # A server obeys a hold only if its restart has conditions, which a halted joint release must then supply.
     is_joint = bool(changes or _halted_joint_revisions(state)) and part.joint_hold.halts(side.server)
     is_joint = is_joint and (target.restart_policy or objects.RestartPolicy("")).hold.halts(side.server)
-    return _Position(changes, bool(changes) and _own_hold(part).halts(side.server), is_joint, fix)
+    return _Position(changes, bool(changes) and _own_hold(part).halts(side.server), is_joint, fix, desired)
 
 
 async def _has_value(call: application_calls.Call, revision: int) -> bool:
@@ -100,12 +106,15 @@ async def _find_held(
     if not any(hold.is_held_by_halted_rollout for own in holds.values() for hold in own):
         return []
     result = []
-    for call in application_calls.in_state(ctx, state):
-        if (
-            all(side.application in holds for side in call.sides)
-            and any(hold.halts(side.server) for side in call.sides for hold in holds[side.application])
-            and await application_calls.is_unstarted(call)
+    for active in application_calls.in_state(ctx, state):
+        if not (
+            all(side.application in holds for side in active.sides)
+            and any(hold.halts(side.server) for side in active.sides for hold in holds[side.application])
         ):
+            continue
+        is_staged = all(_desired_revision(state, side) > state.version.revision for side in active.sides)
+        call = await application_calls.with_staged_value(state, active) if is_staged else active
+        if await application_calls.is_unstarted(call):
             first, second = [await _position(state, call, side, listed) for side in call.sides]
             if _must_hold(first, second, _halted_joint_revisions(state)):
                 result.append((call, (first, second)))
@@ -143,17 +152,21 @@ async def hold_both_sides(ctx: context.RequestContext, state: mic_state.State) -
         return state
     held: dict[str, set[names.ServerId]] = {}
     suspended: dict[objects.PendingChange, set[names.ServerName]] = {}
-    unlisted: dict[str, set[names.ServerName]] = {}
+    unlisted: dict[tuple[str, int], set[names.ServerName]] = {}
     for call, positions in found:
         for side, position in zip(call.sides, positions, strict=True):
             if not (position.is_halted_alone or position.is_halted_jointly):
                 held.setdefault(side.application, set()).add(side.server)
             if not position.changes:
-                unlisted.setdefault(side.application, set()).add(side.name)
+                revision = max(position.desired, state.version.revision)
+                unlisted.setdefault((side.application, revision), set()).add(side.name)
             for change in position.changes:
-                if restarts.overrides_halt(change.conditions) and await _has_value(call, change.revision):
+                starts_stage = position.desired > state.version.revision and change is position.changes[-1]
+                if restarts.overrides_halt(change.conditions) and (
+                    starts_stage or await _has_value(call, change.revision)
+                ):
                     suspended.setdefault(change, set()).add(side.name)
-    changes = [*_with_suspensions(listed, suspended), *_plain_entries(state.version.revision, unlisted)]
+    changes = [*_with_suspensions(listed, suspended), *_plain_entries(unlisted)]
     changes.sort(key=lambda owed: owed.change.application)
     settings = msgspec.structs.replace(
         target.restart_policy or objects.RestartPolicy(""),
@@ -173,9 +186,9 @@ def _with_suspensions(
 
 
 def _plain_entries(
-    revision: int, servers: Mapping[str, set[names.ServerName]]
+    servers: Mapping[tuple[str, int], set[names.ServerName]],
 ) -> Iterator[pending.PendingChange]:
-    for application, own in sorted(servers.items()):
+    for (application, revision), own in sorted(servers.items()):
         change = objects.PendingChange(revision, objects.RestartConditions(), application=application)
         yield pending.PendingChange(change, frozenset(own))
 

@@ -6,18 +6,21 @@ later of the two changes is rejected. If the new value waits for no window, it b
 later release postpones.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, maintenance_windows, model
+from coordinator.config import applications, expansion, maintenance_windows, model
+from coordinator.config.changes import diff
+from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, conditions, shared_holds, windows
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import state as mic_state
+from coordinator.mic.state.rollout_record import Policy, Record
 from coordinator.propagation.protocol import objects, restarts
 
 _Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
@@ -89,9 +92,79 @@ async def waiting_calls(ctx: context.RequestContext) -> list[Call]:
         if first and second and first.conditions.period == second.conditions.period != "":
             value = await application_calls.value_in_revision(active, first.revision)
             call = msgspec.structs.replace(active, value=value or "")
-            if value is not None and await application_calls.is_unstarted(call):
+            is_lost = all(map(application_calls.runs_lost_document, call.sides))
+            if value is not None and (is_lost or await application_calls.is_unstarted(call)):
                 calls.append(call)
     return calls
+
+
+async def staged_calls(ctx: context.RequestContext) -> list[Call]:
+    """Return the references between applications whose new value is staged, and has started on neither side."""
+    root, calls = ctx.root, []
+    for active in application_calls.in_state(root, root.state) if root.state.latest_rollout.staged else ():
+        call = await application_calls.with_staged_value(root.state, active)
+        if call.value != active.value and await application_calls.is_unstarted(call):
+            calls.append(call)
+    return calls
+
+
+async def _sides_delaying_undo(
+    ctx: context.RequestContext, restored: expansion.Expanded
+) -> dict[str, set[names.ServerId]]:
+    """For each application, return the servers on which the window of a later release would delay only that application's
+    return to the address or port of the `restored` document.
+    """
+    result: dict[str, set[names.ServerId]] = {}
+    for call in application_calls.in_state(ctx, ctx.state):
+        if call.value_in(restored) in {None, call.value}:
+            continue
+        started = [side for side in call.sides if not await application_calls.may_lack_value(call, side)]
+        if len(started) == 1 or len(set(map(_awaited_window, started))) > 1:
+            for side in filter(_awaited_window, started):
+                result.setdefault(side.application, set()).add(side.server)
+    return result
+
+
+async def check_return(ctx: context.RequestContext, record: Record, restored: model.Document) -> None:
+    """Reject the undo of an owed release, if a later release would delay only one side of a call."""
+    if len(ctx.applications) <= 1:
+        return
+    expanded = await plan.run_in_thread_if_large(ctx.state, expansion.expand, restored)
+    if delayed := await _sides_delaying_undo(ctx, expanded):
+        name = min(delayed)
+        raise errors.RefusedError(
+            f"revision {record.first_version.revision} cannot be undone on its own, because two applications must return to "
+            f"an address or a port together, and a later release of {name} waits for its window",
+            hint=f"abort that release first, or start it with `tiercast rollout resume --now --app {name}`",
+        )
+
+
+async def changes_after_undo(
+    ctx: context.RequestContext, after: mic_state.State, undo: Policy
+) -> list[tuple[objects.PendingChange, set[names.ServerId]]]:
+    """Return the pending changes that keep both sides of each call together, once an undo is active in the state `after`.
+
+    A joint undo starts both sides immediately. The undo of one application's release keeps the window in which both sides
+    return from a lost revision, although that window may have come from the release.
+    """
+    if undo.kind != restarts.REVERT or not ctx.applications:
+        return []
+    revision = after.version.revision
+    if len(ctx.applications) > 1:
+        in_turn = objects.RestartConditions(
+            "", undo.keep, undo.keep_per, restarts.IMMEDIATE, forced=undo.forced
+        )
+        delayed = await _sides_delaying_undo(ctx, after.expanded)
+        return [
+            (objects.PendingChange(revision, in_turn, application=name), delayed[name])
+            for name in sorted(delayed)
+        ]
+    return [
+        (objects.PendingChange(revision, objects.RestartConditions(_common_window(call))), {side.server})
+        for call in await waiting_calls(ctx)
+        for side in call.sides
+        if side.application in ctx.applications and application_calls.runs_unknown_revision(side)
+    ]
 
 
 async def windows_after_overwrite(
@@ -103,12 +176,42 @@ async def windows_after_overwrite(
     result: dict[tuple[str, str], set[names.ServerName]] = {}
     expanded = None if lost is None else expansion.expand(lost)
     for call in application_calls.in_state(ctx, ctx.state):
-        is_changed = expanded is None or call.value_in(expanded) not in {None, call.value}
-        if is_changed and all(map(application_calls.runs_unknown_revision, call.sides)):
+        if not all(map(application_calls.runs_unknown_revision, call.sides)):
+            continue
+        running = None if expanded is None else call.value_in(expanded)
+        values = {call.value, *[await _next_value(call, side) for side in call.sides]}
+        if expanded is None or (running is not None and values != {running}):
             window = _awaited_window(call.callee) or _awaited_window(call.caller)
             for side in (one for one in call.sides if _awaited_window(one) != window):
                 result.setdefault((side.application, window), set()).add(side.name)
     return result
+
+
+def without_urgency(
+    ctx: context.RequestContext,
+    changes: Sequence[pending.PendingChange],
+    application: str,
+    servers: Collection[names.ServerName],
+) -> Iterator[pending.PendingChange]:
+    """Keep some servers from starting an urgent fix of one application alone, before the window that they are given."""
+    for owed in pending.with_restored_urgency(changes):
+        if owed.change.withdrawn or not restarts.overrides_halt(owed.change.conditions):
+            yield owed
+            continue
+        for name in (
+            (owed.change.application,) if owed.change.application else tracks.application_names(ctx.state)
+        ):
+            change = pending.copy_for_application(owed, name).change
+            delayed = owed.servers.intersection(servers if name == application else ())
+            yield pending.PendingChange(change, owed.servers - delayed)
+            yield pending.with_conditions(pending.PendingChange(change, delayed), kind=restarts.IMMEDIATE)
+
+
+async def _next_value(call: Call, side: _Side) -> str:
+    """Return the value that a side starts next. An urgent fix may have an earlier value than the active revision."""
+    restart = pending.restart_of(side.ctx, side.server)
+    value = restart and await application_calls.value_in_revision(call, restart.fix or restart.revision)
+    return value or call.value
 
 
 class _Outcome:
@@ -199,6 +302,67 @@ def check(
             )
 
 
+async def check_staged(ctx: context.RequestContext, calls: Sequence[Call], releases: _Releases) -> None:
+    """Reject a change that passes a staged release, if the two sides of one of its `staged_calls` would then wait for
+    different windows.
+    """
+    record = ctx.state.latest_rollout.staged
+    joint = (proposal for own, proposal in releases if own.track == tracks.JOINT)
+    if record is None or any(one.ends_rollout or not (one.passes or one.is_unchanged) for one in joint):
+        return
+    before, after = _Outcome(ctx, ()), _Outcome(ctx, releases)
+    for call in calls:
+        if after.separates(call) and not before.separates(call):
+            raise _staged_error(_describe(call), record)
+    if record.policy.from_document and not record.ignores_window:
+        await _check_windows_of_last_stage(ctx, record, [one for _, one in releases if not one.is_unchanged])
+
+
+async def _check_windows_of_last_stage(
+    ctx: context.RequestContext, record: Record, proposals: Sequence[request.Proposal]
+) -> None:
+    """Check the edited windows, which the last stage takes from the document again. The change may also move a role into an
+    application that has a window, so the references within one application count too.
+    """
+    staged, active = await ctx.document(record.version.revision), ctx.state.expanded
+    assert staged is not None
+    edits = [
+        (staged, one.staged.document) if one.staged else (active.document, one.document.document)
+        for one in proposals
+    ]
+
+    def window_after(role: expansion.PlacedRole) -> str:
+        found = ((_window_in(old, role), _window_in(new, role)) for old, new in edits)
+        return next((new for old, new in found if new != old), _window_in(staged, role))
+
+    difference = await plan.run_in_thread_if_large(
+        ctx.state, diff.difference, active.document, staged, ctx.catalogue
+    )
+    for pair in windows.changed_references(active, difference):
+        caller, callee = pair
+        owners = ({applications.of_role(new, one.name) for one in pair} for _, new in edits)
+        if (
+            any(len(one) > 1 for one in owners)
+            and _window_in(staged, caller) == _window_in(staged, callee)
+            and window_after(caller) != window_after(callee)
+        ):
+            raise _staged_error(f"{caller.name} and {callee.name}", record)
+
+
+def _window_in(document: model.Document, role: expansion.PlacedRole) -> str:
+    own = document.applications.get(applications.of_role(document, role.name))
+    return (own and own.window) or maintenance_windows.of_site(document, names.SiteName(role.site or ""))
+
+
+def _staged_error(roles: str, record: Record) -> errors.RefusedError:
+    revision = record.first_version.revision
+    return errors.RefusedError(
+        f"{roles} switch to a new address or port together in the staged rollout of revision {revision}, "
+        "and this change would separate them",
+        hint=f"try again when they have switched, or abort that rollout; see `tiercast rollout --revision {revision}`",
+    )
+
+
 def check_new_values(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a new address or port between applications, if an earlier release would delay only one of its sides."""
     if len(ctx.applications) <= 1 or proposal.migration_steps or not pending.has_pending_restarts(ctx):
@@ -238,6 +402,14 @@ async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> 
     for call in await waiting_calls(ctx):
         if (call.caller.application in opened) != (call.callee.application in opened):
             raise _separation_error(call, "to start both applications, omit --app and --revision")
+    if (
+        (record := ctx.root.state.latest_rollout.staged)
+        and record.policy.window
+        and not record.ignores_window
+    ):
+        for call in await staged_calls(ctx):
+            if (call.caller.application in opened) != (call.callee.application in opened):
+                raise _staged_error(_describe(call), record)
 
 
 async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> None:
@@ -292,7 +464,10 @@ def _changes_by_server(
     if proposal is not None and not proposal.is_unchanged:
         document = proposal.document.document
         change = conditions.Change(revision, document, proposal.plan.difference, proposal.policy)
-        restart_policy = conditions.restart_policy_for_activation(ctx, ctx.state, change)
+        passed = ctx.state.latest_rollout.staged if proposal.passes else None
+        restart_policy = conditions.restart_policy_for_activation(
+            ctx, ctx.state, change, staged=0 if passed is None else passed.version.revision
+        )
         target = msgspec.structs.replace(target, window=restart_policy)
     elif proposal is not None and proposal.policy.forced:
         return {}
