@@ -41,4 +41,6 @@ def _is_finished(child: publisher.Child, version: names.Version) -> bool:
     if ack is None:
         return False
     stays = ack.outcome is messages.Outcome.REFUSED or ack.code == messages.REVERTED
-    return stays or ack.version >= version
+    # A server that waits for its window or its turn has stored the revision, although its ack names an earlier one.
+    has_stored = ack.version.generation == version.generation and ack.awaited_revision >= version.revision
+    return stays or has_stored or ack.version >= version
