@@ -52,6 +52,8 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     fallbacks: tuple[names.RoleName, ...] = ()
     """The roles that run with earlier parameters. A change back to those parameters does not restart them."""
     is_installed: bool = True
+    is_document_unknown: bool = False
+    """Whether the history lacks the document that the server has reported, so that `runs` only stands in for it."""
 
 
 class Timing(msgspec.Struct, frozen=True, gc=False):
@@ -493,7 +495,9 @@ class RestartPredictor:
         timing = target.timing(server, wanted, self._revisions.document(wanted))
         cause = forecast.CHANGE if is_own else forecast.WAITING
         is_changed = is_own and _changes_roles(programs)
-        if server.fallbacks:
+        if server.is_document_unknown:
+            programs = _mark_uncertain(programs)
+        elif server.fallbacks:
             programs = tuple(
                 msgspec.structs.replace(one, certain=False)
                 if one.role in server.fallbacks and one.action != forecast.STOP

@@ -202,7 +202,7 @@ def _target(state: mic_state.State) -> objects.Target:
 
 
 def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
-    view = ctx.convergence
+    view, stored = ctx.convergence, {record.digest for record in ctx.state.records.values()}
     for server, entry in view.targets.items():
         facts, since = view.facts[server], pending.running_revision(ctx, server)
         if membership.is_enrolled(server):
@@ -217,6 +217,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
                 health.has_ever_connected(ctx, server),
+                facts.ack is not None and bool(facts.ack.digest) and facts.ack.digest not in stored,
             )
 
 
