@@ -142,7 +142,15 @@ def _check_versions(world):
     """Check the table with which `tiercast status --app` ends."""
     if not (world.chain.artifacts and teams.declared(world.document)):
         return
-    result = world.tiercast("status", "--app", teams.application_of(world.document, "shop"), quiet=True)
+    # While a change that moves the shop to another application is staged, the shop belongs to its former application.
+    documents = (world.document, *(one.document for one in reversed(world.records.accepted())))
+    results = (
+        world.tiercast("status", "--app", name, quiet=True)
+        for name in dict.fromkeys(teams.application_of(one, "shop") for one in documents)
+    )
+    result = next(results)
+    if "shop/" not in result.output:
+        result = next((one for one in results if "shop/" in one.output), result)
     if not (result.status or result.errors):
         rows = [re.split(" {2,}", line) for line in result.output.partition("\nRUNS")[2].splitlines()[1:]]
         sites = {site.split()[0]: row[0] for row in rows for site in row[2].split(", ")}
