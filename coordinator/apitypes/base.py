@@ -189,7 +189,8 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     to: int = 0
     """The revision to roll back to. 0 means the last revision that is known to work, which `HistoryView.back`
-    reports. If an application's last release is still staged, its rollback to the active revision withdraws that release.
+    reports. If an application's last release is still staged, 0 withdraws that release, unless the rollback is `urgent`
+    without `replace`.
     """
     if_revision: int = 0
     """Proceed only if this is the active revision. 0 accepts any revision."""
@@ -202,6 +203,8 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """How to handle a rollback that needs a migration; see `Apply.steps`."""
     application: str = ""
     """Restore only this application's section."""
+    withdraw_staged: bool = False
+    """Withdraw the application's staged release if `to` has the active section; see `HistoryView.back_from_staged`."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -236,6 +239,8 @@ class Applied(msgspec.Struct, frozen=True):
     """The result for each release, if the change has started several. The fields that can describe only one release
     then describe the first.
     """
+    only_ends_rollout: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set in a part that only ends an application's rollout before a joint release. It has no `rollout` to wait for."""
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -619,8 +624,10 @@ class HistoryView(msgspec.Struct, frozen=True):
     next: int
     """The value of `before` for the next page, or 0 if this is the last page."""
     back: int = 0
-    """The revision that a rollback without a number would restore, or 0 if there is none."""
+    """The revision that undoes the last active change, or 0 if there is none."""
     index: int = 0
+    back_from_staged: int | msgspec.UnsetType = msgspec.UNSET
+    """If the application's last release is still staged, the revision that stays when a rollback withdraws it."""
 
 
 class Show(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

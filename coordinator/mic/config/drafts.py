@@ -141,13 +141,18 @@ async def history(
     revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
+    withdrawal = await section_history.revision_after_withdrawal(ctx.root, ctx.track) if ctx.track else 0
     return base.HistoryView(
-        tuple(revisions), next_cursor, await _rollback_revision(ctx), long_poll.index(ctx)
+        tuple(revisions),
+        next_cursor,
+        await _rollback_revision(ctx),
+        long_poll.index(ctx),
+        back_from_staged=withdrawal or msgspec.UNSET,
     )
 
 
 async def _rollback_revision(ctx: context.RequestContext) -> int:
-    """Return the revision that a rollback of the document or of the view's application restores by default, or 0."""
+    """Return the revision that undoes the last active change of the document or of the view's application, or 0."""
     if not ctx.track:
         return rollout.default_rollback_revision(ctx)
     try:

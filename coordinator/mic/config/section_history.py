@@ -101,12 +101,10 @@ async def has_active_section(ctx: context.RequestContext, application: str, revi
 
 
 async def revision_to_restore(ctx: context.RequestContext, application: str) -> int:
-    """Return the revision whose section undoes an application's last release, whatever else has changed since. Raises
-    `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
+    """Return the revision whose section undoes an application's last active release, whatever else has changed since.
+    Raises `NotFoundError` if there is none, and `RefusedError` if that release lies outside the section.
     """
     own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
-    if await staged_release_to_undo(ctx, application):
-        return await _revision_of_active_section(ctx, application)
     await _check_last_release(ctx, application)
     for revision in history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):
@@ -119,8 +117,10 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     )
 
 
-async def _revision_of_active_section(ctx: context.RequestContext, application: str) -> int:
-    """Return the application's newest revision that has the section of the active revision."""
+async def revision_after_withdrawal(ctx: context.RequestContext, application: str) -> int:
+    """Return the application's newest revision that has the active section, or 0 unless its last release is staged."""
+    if not await staged_release_to_undo(ctx, application):
+        return 0
     active = ctx.state.version.revision
     for entry in tracks.history_of_applications(ctx.state, (application,)):
         revision = entry.version.revision

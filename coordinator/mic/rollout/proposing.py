@@ -176,6 +176,9 @@ async def _add_context_warnings(
     record = ctx.state.latest_rollout.in_progress
     if course.replaces and record is not None and not change.withdraws_release:
         warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
+    if change.is_rollback and change.application and course.passes and record and not record.activated:
+        advice = guards.scope_hint_to_release("to withdraw it, run `tiercast rollout abort`", record)
+        warnings += (transition.RuleWarning("rollout", f"{guards.describe(record)} continues; {advice}"),)
     if secrets := await precedence.withdrawn_rotations(ctx, change):
         message = (
             f"this change ends the staged rotation of {wording.listing(secrets)}, so the old values stay in force; "

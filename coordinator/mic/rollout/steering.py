@@ -94,9 +94,9 @@ async def _tracks_to_steer(
 
 async def _joint_release_meant(ctx: context.RequestContext, request: stages.Steer) -> Record | None:
     """Return the unfinished joint release that a request for one application refers to, because the application's own
-    track `ctx` has nothing to which the request could apply.
+    track `ctx` has nothing to which the request could apply, or has been applied already.
     """
-    root, allowed = ctx.root, _TRANSITIONS[request.action][0]
+    root, (allowed, result) = ctx.root, _TRANSITIONS[request.action]
     listed = {one.id for one in await release_views.all_unfinished_releases(root, request.application)}
 
     def candidates(view: context.RequestContext) -> list[Record]:
@@ -108,7 +108,11 @@ async def _joint_release_meant(ctx: context.RequestContext, request: stages.Stee
         ]
 
     joint, own = candidates(root), candidates(ctx)
-    if not (request.any_kind and joint) or any(one.state in allowed for one in own):
+    if not (request.any_kind and joint) or any(one.state in {*allowed, result} for one in own):
+        return None
+    last = ctx.state.latest_rollout.record  # an aborted release is not among the unfinished ones
+    is_repeated = last is not None and last.state is result and last.first_version > joint[-1].first_version
+    if is_repeated and last is not None and selection.matches_revision(last, request.revision):
         return None
     if request.action == "skip" and (request.server or windows.short_of_replicas(ctx)):
         return None

@@ -191,9 +191,8 @@ async def _start_releases(
     if len(parts) == 1:
         return await _start(caller, parts[0])
     responses = [await _start(caller, _as_dry_run(one)) for one in parts]
-    endings = sum(one.only_ends_rollout for one in parts)
     if parts[0].change.dry_run:
-        return combined_responses.combine_applied(responses, endings)
+        return combined_responses.combine_applied(responses)
     active, responses = await secret_pins.active_document(ctx), []
     for part in parts:
         author = caller if part is parts[-1] else msgspec.structs.replace(caller, request="")
@@ -203,7 +202,7 @@ async def _start_releases(
             if started := [name for one in responses if not one.unchanged for name in one.applications]:
                 error.message += f"; the release of {wording.listing(started)} has started nevertheless"
             raise
-    return combined_responses.combine_applied(responses, endings)
+    return combined_responses.combine_applied(responses)
 
 
 async def _check_shared_windows(
@@ -235,9 +234,10 @@ async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Appl
         guards.run_all(ctx, proposal)
     await planning.yield_if_large(proposal.document)
     built = await starting.build_transaction(ctx, proposal)
-    return await _commit_unless_dry_run(
-        built.txn, part.change, await starting.response_with_plan(ctx, proposal, built)
-    )
+    response = await starting.response_with_plan(ctx, proposal, built)
+    if part.only_ends_rollout:  # the next part supersedes the track's last rollout
+        response = msgspec.structs.replace(response, rollout="", only_ends_rollout=True)
+    return await _commit_unless_dry_run(built.txn, part.change, response)
 
 
 async def _commit_unless_dry_run(
@@ -475,17 +475,32 @@ async def _load_pinned_document(ctx: context.RequestContext, source: base.Source
     return await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))
 
 
+async def _with_default_rollback_target(
+    ctx: context.RequestContext, change: request.ChangeRequest
+) -> request.ChangeRequest:
+    """Choose what an application's rollback undoes. It withdraws a staged release, unless it is urgent and passes that."""
+    kept = await section_history.revision_after_withdrawal(ctx, change.application)
+    if kept and (change.options.replace or not change.options.urgent):
+        return msgspec.structs.replace(change, source=base.Source(revision=kept), withdraw_staged=True)
+    try:
+        revision = await section_history.revision_to_restore(ctx, change.application)
+    except (errors.NotFoundError, errors.RefusedError) as error:
+        error.hint += "; to withdraw the staged release instead, add `--replace`" if kept else ""
+        raise
+    return msgspec.structs.replace(change, source=base.Source(revision=revision))
+
+
 async def _document_from_history(
     ctx: context.RequestContext, change: request.ChangeRequest
 ) -> tuple[request.ChangeRequest, document_source.Prepared]:
     """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""
     if change.application:
         if change.is_rollback:
-            revision = change.source.revision or await section_history.revision_to_restore(
-                ctx, change.application
+            change = change if change.source.revision else await _with_default_rollback_target(ctx, change)
+            message = (
+                change.message or f"rollback of {change.application} to revision {change.source.revision}"
             )
-            message = change.message or f"rollback of {change.application} to revision {revision}"
-            change = msgspec.structs.replace(change, message=message, source=base.Source(revision=revision))
+            change = msgspec.structs.replace(change, message=message)
         return change, await routing.with_section(ctx, change.application, change.source)
     revision = change.source.revision or history.default_rollback_revision(ctx)
     if not revision:

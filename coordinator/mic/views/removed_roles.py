@@ -2,6 +2,8 @@
 
 from collections.abc import Collection, Iterator
 
+import msgspec
+
 from coordinator import errors, names
 from coordinator.apitypes import views
 from coordinator.config import applications, expansion, selection, topology
@@ -11,6 +13,39 @@ from coordinator.propagation.protocol import by_application
 from coordinator.support import conditions
 
 REASON = "removed from this server; it runs until the change starts there"
+
+
+class _Removal(msgspec.Struct, frozen=True):
+    """The roles that the active document has removed from the servers of an earlier document."""
+
+    running: expansion.Expanded
+    identities: dict[names.ServerName, frozenset[names.RoleName]]
+
+
+class _Removals(dict[tuple[names.Digest, names.Digest], _Removal | None]):
+    """Caches the removals by the digests of the running and the active document. None means that no role is removed."""
+
+
+async def _load_removal(ctx: context.RequestContext, revision: int) -> _Removal | None:
+    cache, record = ctx.component(_Removals), ctx.state.records.get(revision)
+    if record is None:
+        return None
+    if (record.digest, ctx.state.content.digest) not in cache:
+        if (running := await health.expanded_revision(ctx, revision)) is None:
+            return None
+        for outdated in [key for key in cache if key[1] != ctx.state.content.digest]:
+            del cache[outdated]
+        cache[record.digest, ctx.state.content.digest] = _find_removal(running, ctx.state.expanded)
+    return cache[record.digest, ctx.state.content.digest]
+
+
+def _find_removal(running: expansion.Expanded, active: expansion.Expanded) -> _Removal | None:
+    identities: dict[names.ServerName, frozenset[names.RoleName]] = {}
+    for server, roles in running.by_server.items():
+        kept = {placed.identity for placed in active.by_server.get(server, ()) if placed.running}
+        if removed := {placed.identity for placed in roles if placed.running} - kept:
+            identities[server] = frozenset(removed)
+    return _Removal(running, identities) if identities else None
 
 
 async def rows(
@@ -29,31 +64,31 @@ async def rows(
             if version < ctx.state.version:
                 by_version.setdefault(version, []).append(server)
     for version, servers in by_version.items():
-        if (running := await health.expanded_revision(ctx, version.revision)) is None:
+        if (removal := await _load_removal(ctx, version.revision)) is None:
             continue
         try:
-            selected = selection.select(running, selector, visible_sites)
+            selected = selection.select(removal.running, selector, visible_sites)
         except errors.NotFoundError:  # the label or the template is newer than this revision
             continue
         result += (
             row
             for server in servers
             if server in view.targets and view.targets[server].name in selected.servers
-            for row in _rows_of_server(ctx, server, version, running)
+            for row in _rows_of_server(ctx, server, version, removal)
             if selected.roles is None or row.role in selected.roles
         )
     return sorted(result, key=lambda row: (row.site, row.server, row.role))
 
 
 def _rows_of_server(
-    ctx: context.RequestContext, server: names.ServerId, version: names.Version, running: expansion.Expanded
+    ctx: context.RequestContext, server: names.ServerId, version: names.Version, removal: _Removal
 ) -> Iterator[views.RoleRow]:
     entry, facts, active = ctx.convergence.targets[server], ctx.convergence.facts[server], ctx.state.expanded
-    kept = {placed.identity for placed in active.by_server.get(entry.name, ()) if placed.running}
+    running, identities = removal.running, removal.identities.get(entry.name, frozenset())
     removed = {
         placed.name: placed
         for placed in running.by_server.get(entry.name, ())
-        if placed.running and placed.identity not in kept
+        if placed.running and placed.identity in identities
     }
     record = ctx.state.records.get(version.revision)
     if not removed or facts.report is None or record is None:

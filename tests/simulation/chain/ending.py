@@ -166,7 +166,8 @@ def _released_applications(applied):
     response = applied.json() if applied.output.startswith("{") else {}
     while response.get("applied"):
         response = response["applied"]
-    return {name for one in (response, *response.get("parts", ())) for name in one.get("applications", ())}
+    parts = (one for one in response.get("parts", ()) if not one.get("only_ends_rollout"))
+    return {name for one in (response, *parts) for name in one.get("applications", ())}
 
 
 def _hurry_other_applications(world, last, applied):

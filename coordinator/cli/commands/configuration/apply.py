@@ -149,6 +149,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     A rollback ignores the stages and the maintenance window of the document. By default, it starts now at every site,
     together with the waiting changes of the same applications. Use --urgent to start it now, only where it applies, or
     --window to schedule it. With --app, if the last release is still staged, the rollback withdraws only that release.
+    With --urgent, it undoes the active release instead, and the staged release continues.
 
     Failed replicas restart immediately. Healthy replicas restart in turn if the document or the undone change has
     stages, a window or a value for --keep.
@@ -159,7 +160,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     review.require_terminal_or_yes(console, choice)
     client = console.client()
     application = rollout.get("application", "")
-    active, before, name = _find_rollback_target(console, client, to, application)
+    active, before, name, withdraws = _find_rollback_target(console, client, to, rollout)
     plan_command = (
         plan.full_plan_command((str(before),), application)
         if application
@@ -171,7 +172,8 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed = None
     if not choice.yes and not choice.dry_run:
-        reviewed = review.fetch_rollback_plan(client, sources.DocumentRef(revision=before), rollout)
+        planned = sources.DocumentRef() if withdraws else sources.DocumentRef(revision=before)
+        reviewed = review.fetch_rollback_plan(client, planned, rollout)
         if not review.confirm_plan(console, reviewed, choice, "apply", plan_command):
             return exits.Exit.OK
     request = {
@@ -183,18 +185,20 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "allow_removals": choice.removal_limit,
     }
     request |= in_steps.migration_request_fields(reviewed, choice.step, choice.strand)
-    request |= rollout
+    request |= rollout | ({"withdraw_staged": True} if withdraws else {})
     return change.Rollback(console, client, choice, plan_command, reviewed).execute(
         f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before)
     )
 
 
 def _find_rollback_target(
-    console: session.Session, client: api_client.Client, to: int | None, application: str = ""
-) -> tuple[base.RevisionView, int, int]:
-    """Return the active revision, the number of the revision to roll back to, and the number of its release. The
-    rollback request names its target by the revision, so that repeating the request does not roll back twice.
+    console: session.Session, client: api_client.Client, to: int | None, rollout: dict[str, Any]
+) -> tuple[base.RevisionView, int, int, bool]:
+    """Return the active revision, the number of the revision to roll back to, the number of its release, and whether
+    the rollback withdraws a staged release. The rollback request names its target by the revision, so that repeating
+    the request does not roll back twice.
     """
+    application = rollout.get("application", "")
     path = f"{api_client.CFG}/revisions?limit=50"
     answer = client.call(api_client.Ask(path=path)).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
@@ -205,9 +209,11 @@ def _find_rollback_target(
     if application:
         ask = api_client.Ask(path=waiting.for_application(path, application))
         answer = client.call(ask).as_(base.HistoryView)
-    before = answer.back if to is None else to
+    passes_staged = rollout.get("urgent") and not rollout.get("replace")
+    kept = 0 if to is not None or passes_staged else answer.back_from_staged or 0
+    before = (kept or answer.back) if to is None else to
     if application and not before:  # the coordinator's error says why
-        review.fetch_rollback_plan(client, sources.DocumentRef(), {"application": application})
+        review.fetch_rollback_plan(client, sources.DocumentRef(), rollout)
     if not before:
         raise errors.NotFoundError(
             f"there is no earlier version of {application}"
@@ -219,7 +225,7 @@ def _find_rollback_target(
     target = _describe_target(answer.revisions, next(earlier, active), before, chosen=to is None)
     console.message(f"rolling back {application and f'{application} '}to {target}")
     restored = (one for one in answer.revisions if one.version.revision == before)
-    return active, before, next(map(releases.number_of, restored), before)
+    return active, before, next(map(releases.number_of, restored), before), bool(kept)
 
 
 def _describe_target(

@@ -204,7 +204,9 @@ class ChangeSubmitter:
             codes.add(self._wait_for_change(answer, part))
             if exits.Exit.INTERRUPTED in codes:
                 break
-        whole = {"applied": msgspec.Raw(answer.body), "rollout": self._results[0], "rollouts": self._results}
+        results = zip(applied.parts, self._results, strict=False)
+        first = next((result for part, result in results if not part.only_ends_rollout), None)
+        whole = {"applied": msgspec.Raw(answer.body), "rollout": first, "rollouts": self._results}
         printing.print_structured(self._console, self._choice.form, msgspec.json.encode(whole))
         return exits.Exit.INTERRUPTED if exits.Exit.INTERRUPTED in codes else exits.worst(codes)
 
@@ -222,6 +224,8 @@ class ChangeSubmitter:
             raise
 
     def _wait_by_kind(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        if applied.only_ends_rollout:
+            return self._report_without_waiting(answer, "replaced: the earlier rollout has ended")
         if applied.migration and not self._choice.dry_run:
             return self._wait_for_migration(answer, applied)
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):

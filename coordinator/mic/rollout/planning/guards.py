@@ -157,7 +157,7 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
 
 
 def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject a rollback that would withdraw a staged release, if it asks for a schedule, or if it has no option although
+    """Reject a rollback that would withdraw a staged release, if it asks for a schedule, or if it lacks `--replace` although
     the release is not that of a single application.
     """
     options, record = proposal.request.options, proposal.running
@@ -165,11 +165,11 @@ def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request
         return
     if options.is_given:
         raise rollout_conflict_error(record, ", and a rollback can withdraw it only immediately")
-    if ctx.track == tracks.JOINT and not options.urgent:
+    if ctx.track == tracks.JOINT:
         error = rollout_conflict_error(record, ", and it is the release that a rollback would undo")
         error.hint = scope_hint_to_release(
-            "to undo it, run `tiercast rollout abort` or add `--urgent`; "
-            "to undo an earlier release, name the revision to restore with `--to N`",
+            "to undo it, run `tiercast rollout abort` or add `--replace`; "
+            "to undo the active release and let the staged one continue, add `--urgent`",
             record,
         )
         raise error

@@ -7,13 +7,11 @@ import msgspec
 from coordinator.apitypes import base, forecast
 
 
-def combine_applied(parts: Sequence[base.Applied], endings: int = 0) -> base.Applied:
-    """Return the response to a change that has several releases. The first `endings` parts only end earlier rollouts, so
-    the caller has nothing to wait for in them.
-    """
+def combine_applied(parts: Sequence[base.Applied]) -> base.Applied:
+    """Return the response to a change that has several releases."""
     if len(parts) == 1:
         return parts[0]
-    releases = parts[endings:]
+    releases = [one for one in parts if not one.only_ends_rollout]
     changed = [one for one in releases if not one.unchanged]
     return msgspec.structs.replace(
         (changed or releases)[0],
@@ -21,7 +19,7 @@ def combine_applied(parts: Sequence[base.Applied], endings: int = 0) -> base.App
         warnings=tuple(dict.fromkeys(warning for one in parts for warning in one.warnings)),
         left_out=sum(one.left_out for one in parts),
         forecast=combine_forecasts([one.forecast for one in parts]),
-        parts=tuple(releases) if len(releases) > 1 else (),
+        parts=tuple(parts),
     )
 
 

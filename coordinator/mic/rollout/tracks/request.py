@@ -61,6 +61,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the document is known to be that of the staged rollout in progress, although their digests may differ."""
     withdraws_release: bool = False
     """Whether the request is a rollback that undoes the staged rollout in progress, and keeps the active document."""
+    withdraw_staged: bool = False
+    """Whether a rollback to an application's active section is meant to withdraw its staged release."""
 
     def __post_init__(self) -> None:
         kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}

@@ -60,53 +60,51 @@ async def parts(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
-    if change.is_rollback and change.application and (part := await _part_withdrawing_release(ctx, change)):
+    if (
+        change.withdraw_staged
+        and change.application
+        and (part := await _part_withdrawing_release(ctx, change))
+    ):
         return [part]
     result = await _divide(ctx, caller, change, requested)
-    omitted = await _omitted_staged_releases(ctx, change, requested, result)
-    if change.options.replace:
-        active = await secret_pins.active_document(ctx) if omitted else requested
-        result[:0] = (
-            _ending_part(ctx, change, track, record.applications, active) for track, record in omitted
-        )
-    elif omitted:
-        warnings = [await _omission_warning(requested, record) for _, record in omitted]
+    if omitted := await _omitted_staged_releases(ctx, change, requested, result):
+        warnings = [await _omission_warning(requested, record) for record in omitted]
         requested = msgspec.structs.replace(requested, warnings=(*requested.warnings, *warnings))
     return [_with_warnings_of(part, requested) for part in result]
 
 
 async def _omitted_staged_releases(
     ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared, own: list[ReleasePart]
-) -> list[tuple[str, Record]]:
-    """Return the staged releases, with their tracks, that a whole document lacks and that its parts leave running."""
+) -> list[Record]:
+    """Return the staged releases that a whole document lacks and that its parts leave running."""
     if change.kind is not policy.Kind.APPLY or change.application:
         return []
     taken = {part.ctx.track for part in own}
-    staged = [
-        (name, one.staged) for name, one in ctx.state.tracks.items() if one.staged and name not in taken
-    ]
+    staged = [one.staged for name, one in ctx.state.tracks.items() if one.staged and name not in taken]
     if not staged:
         return []
     active = await secret_pins.active_document(ctx)
-    prepared = await kept_source.files_of_revision(ctx, staged[0][1].version.revision)
+    prepared = await kept_source.files_of_revision(ctx, staged[0].version.revision)
     if not (composition.all_have_sources(active, requested) and kept_source.is_source(prepared)):
         return []
     of_rollouts = await section_history.differing_sections(active.texts, prepared)
     of_request = await section_history.differing_sections(active.texts, requested.texts)
     _, repeated = await _without_staged(ctx, change, requested, active)
     result = []
-    for name, record in staged:
+    for record in staged:
         sections = of_rollouts & _sections_of(ctx, record)
         is_lacking = sections.isdisjoint(of_request) or (change.options.replace and record not in repeated)
         if sections and is_lacking:
-            result.append((name, record))
+            result.append(record)
     return result
 
 
 async def _omission_warning(requested: _Prepared, record: Record) -> base.Fault:
+    names, revision = record.applications, record.first_version.revision
+    option = f"--app {names[0]}" if len(names) == 1 else f"--revision {revision}"
     message = (
-        f"the staged release of {wording.listing(record.applications)} (revision {record.first_version.revision}) "
-        "continues, although the file does not contain it; to end that release, add --replace"
+        f"the staged release of {wording.listing(names)} (revision {revision}) continues, although the file does "
+        f"not contain it; to end that release, run `tiercast rollout abort {option}`"
     )
     return await composition.locate_finding(
         findings.Finding("S01", "warning", ("schema",), message), requested.texts, ()
@@ -329,19 +327,8 @@ def _parts_ending_replaced_rollouts(
         if name in (change.applications or (name,)) and (
             is_running or any(one.is_halted for one in latest.owed)
         ):
-            yield _ending_part(ctx, change, name, (name,), active)
-
-
-def _ending_part(
-    ctx: context.RequestContext,
-    change: request.ChangeRequest,
-    track: str,
-    applications: tuple[str, ...],
-    active: _Prepared,
-) -> ReleasePart:
-    own = tracks.context_for_track(ctx, track, applications)
-    ending = msgspec.structs.replace(request.replacement_request(change, track), applications=applications)
-    return ReleasePart(own, ending, active, only_ends_rollout=True)
+            own = tracks.context_for_track(ctx, name, (name,))
+            yield ReleasePart(own, request.replacement_request(change, name), active, only_ends_rollout=True)
 
 
 async def _without_staged(

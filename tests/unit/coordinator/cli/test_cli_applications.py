@@ -72,6 +72,37 @@ def test_an_apply_waits_for_each_release_and_exits_with_the_worst_code(cli, stat
     assert [one["state"] for one in (result["rollout"], *result["rollouts"])] == [states[0], *states]
 
 
+def test_an_apply_lists_a_part_that_only_ends_a_rollout_without_waiting_for_it(cli):
+    ending = msgspec.structs.replace(PARTS[1], rollout="", unchanged=True, only_ends_rollout=True)
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[0], parts=(ending, PARTS[0]))
+    cli.system.answers[Verb.ROLLOUT] = fake_mic.rollout("converged")
+    done = cli.run("apply", "d-7f3a", "--yes", "--replace", "-o", "json")
+    result = json.loads(done.out)
+    assert (done.exit, result["rollout"]["state"], result["rollouts"]) == (
+        0,
+        "converged",
+        [None, result["rollout"]],
+    )
+    assert "replaced: the earlier rollout has ended; signs" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "target"),
+    [
+        ("", (41, True)),
+        ("--replace", (41, True)),
+        ("--urgent --replace", (41, True)),
+        ("--urgent", (40, False)),
+        ("--to 41", (41, False)),
+    ],
+)
+def test_a_rollback_withdraws_a_staged_release_unless_it_is_urgent_or_names_a_revision(cli, options, target):
+    history = cli.system.answers[Verb.HISTORY]
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, back=40, back_from_staged=41)
+    assert cli.run("rollback", "--app", "signs", "--yes", *options.split()).exit == 0
+    assert [(one["to"], one["withdraw_staged"]) for one in requests(cli, Verb.ROLLBACK)] == [target]
+
+
 def test_the_hints_of_a_release_name_its_application(cli):
     cli.system.answers[Verb.APPLY] = PARTS[1]
     cli.system.answers[Verb.ROLLOUT] = fake_mic.rollout("failed", blocking=(fake_mic.LATE,))

@@ -32,7 +32,6 @@ async def assert_ends_on(teams, text):
         (("2", "3"), ("2", "3", REGION)),
         (("2", "3"), ("2", "3")),
         (("1", "3"), ("2", "3")),
-        (("1", "3"), ("2", "1")),
         (("1", "3"), ("1", "1", REGION)),
         (("1", "3"), ("1", "3", WEST)),
         (("1", "1", REGION), ("2", "1", REGION)),
@@ -52,7 +51,9 @@ async def test_the_system_ends_on_a_file_that_replaces_staged_releases(staged, w
 async def test_the_caller_waits_only_for_the_release_that_takes_the_place_of_another():
     teams = await system_after(source("1", "3", NIGHTLY))
     response = await teams.change(source("1", "3", NIGHTLY, REGION), replace=True)
-    assert (response["applications"], response.get("parts", [])) == (["shop", "signs"], [])
+    ending, release = response["parts"]
+    assert (ending["applications"], ending["rollout"], ending["only_ends_rollout"]) == (["signs"], "", True)
+    assert response["applications"] == release["applications"] == ["shop", "signs"]
     assert "this change ends the staged rollout of revision" in response["plan_text"]
 
 
@@ -74,11 +75,17 @@ async def test_the_setting_replace_drops_no_release_that_the_file_contains(stage
     await assert_ends_on(teams, before if code else after)
 
 
-async def test_a_file_without_the_staged_release_of_another_application_gets_a_warning():
+@pytest.mark.parametrize("options", [{}, {"replace": True}, {"replace": True, "at_once": True}], ids=str)
+async def test_a_file_without_the_staged_release_of_another_application_gets_a_warning(options):
     teams = await system_after(source("1", "3", NIGHTLY))
     assert (await teams.change(source("2", "3", NIGHTLY), dry_run=True))["warnings"] == []
-    (warning,) = (await teams.change(source("2", "1", NIGHTLY)))["warnings"]
+    text = source("2", "1", NIGHTLY)
+    (warning,) = (await teams.change(text, **options))["warnings"]
     assert "the staged release of signs" in warning
+    assert "`tiercast rollout abort --app signs`" in warning
+    assert ("signs", "running") in await teams.releases()
+    assert (await teams.steer("abort", application="signs"))[0] == ""
+    await assert_ends_on(teams, text)
 
 
 async def owed_joint_release():
@@ -120,6 +127,18 @@ async def test_a_request_for_one_application_names_the_command_for_its_joint_rel
     assert (code, "joint release" in str(error)) == ("conflict", True)
     assert f"run `tiercast rollout {suggested} --revision {revision}`" in str(error)
     assert (await teams.steer(suggested, revision=revision))[0] == ""
+
+
+@pytest.mark.parametrize("is_joint_paused", [False, True])
+async def test_a_repeated_request_for_an_own_release_succeeds_while_a_joint_release_is_owed(is_joint_paused):
+    teams, revision = await owed_joint_release()
+    await teams.change(source("1", "2", {"rollout": CANARY}, REGION), 2, application="signs")
+    if is_joint_paused:
+        assert (await teams.steer("pause", revision=revision))[0] == ""
+    for action in ("pause", "pause", "resume", "resume", "retry", "abort", "abort"):
+        code, response = await teams.steer(action, application="signs")
+        assert code == "", (action, response)
+    assert await teams.releases() == [("shop signs", "paused" if is_joint_paused else "running")]
 
 
 async def test_an_application_that_runs_a_joint_release_does_not_wait_with_the_other():

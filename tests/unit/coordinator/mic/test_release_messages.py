@@ -6,6 +6,7 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, forecast, forecast_text, views
 from coordinator.cli.output import releases, rollouts
+from coordinator.mic.request import health
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.views import last_seen
 from tests.support import two_teams
@@ -118,6 +119,20 @@ async def test_a_removed_role_is_listed_until_its_window_stops_it():
     assert (await removed(application="shop"), await removed(site="south")) == ([], both[1:])
     await teams.open_windows("signs", servers=("north-a",))
     assert await removed() == both[1:]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_the_search_for_removed_roles_decodes_a_running_revision_once(monkeypatch, is_removed):
+    teams = await teams_with(AT_NIGHT)
+    without = {"site_templates": {"branch": {"roles": {"signs": None}, "structure": {"a": ["shop"]}}}}
+    removal = (without, {"applications": {"signs": None}}) if is_removed else ()
+    await teams.change(source("2", "1", AT_NIGHT, *removal))
+    monkeypatch.setattr(health, "REVISIONS", 0)  # as if the waiting servers ran more revisions than are kept
+    first = await teams.answer(Verb.ROLES, views.Roles())
+    decoded, decode = [], teams.ctx.decode_document
+    monkeypatch.setattr(teams.ctx, "decode_document", lambda body: decoded.append(body) or decode(body))
+    second = await teams.answer(Verb.ROLES, views.Roles())
+    assert (second["removed"], bool(first["removed"]), decoded) == (first["removed"], is_removed, [])
 
 
 # --- events -----------------------------------------------------------------------------------------------------------

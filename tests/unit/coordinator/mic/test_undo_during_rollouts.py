@@ -10,7 +10,7 @@ from tests.support.two_teams import CANARY, NIGHT, settings, source
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
 STAGED = settings(shop={"rollout": CANARY}, signs={"rollout": CANARY})
-OPTIONS = [{}, {"urgent": True}, {"replace": True}]
+OPTIONS = [{}, {"replace": True}, {"replace": True, "urgent": True}]
 REGION = {"variables": {"region": "us"}}
 
 
@@ -31,8 +31,11 @@ async def teams_at_version_2():
 
 async def roll_back(teams, application, **options):
     """Do what the command does, which takes the revision from the history."""
-    back = (await teams.answer(Verb.HISTORY, base.History(application=application)))["back"]
-    result = await teams.ask(Verb.ROLLBACK, base.Rollback(application=application, to=back, **options))
+    history = await teams.answer(Verb.HISTORY, base.History(application=application))
+    target = {"to": history["back"]}
+    if "back_from_staged" in history and (options.get("replace") or not options.get("urgent")):
+        target = {"to": history["back_from_staged"], "withdraw_staged": True}
+    result = await teams.ask(Verb.ROLLBACK, base.Rollback(application=application, **target, **options))
     await teams.run(4)
     return result
 
@@ -103,8 +106,51 @@ async def test_an_urgent_rollback_undoes_the_hotfix_that_has_passed_a_staged_rel
     assert teams.versions("shop") == "3 fix"
     assert (await roll_back(teams, "shop", urgent=True))[0] == ""
     assert (teams.versions("shop"), await teams.releases()) == ("3 2", [("shop", "running")])
-    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
+    assert (await roll_back(teams, "shop"))[0] == ""
     assert (teams.versions("shop"), await teams.releases()) == ("2 2", [])
+
+
+@pytest.mark.parametrize("is_joint", [False, True])
+@pytest.mark.parametrize("names_revision", [False, True])
+async def test_an_urgent_rollback_undoes_the_active_release_and_passes_the_staged_one(
+    is_joint, names_revision
+):
+    teams = await teams_at_version_2()
+    extra = settings(shop={"templates": {"shop": {"params": {"environment": {"MODE": "new"}}}}})
+    staged = await teams.change(source("2", "2", STAGED, extra, REGION if is_joint else {}), 4)
+    if names_revision:
+        code, response = await roll_back(teams, "shop", urgent=True)
+    else:
+        code, response = await teams.ask(Verb.ROLLBACK, base.Rollback(application="shop", urgent=True))
+        await teams.run(4)
+    assert (code, teams.versions("shop")) == ("", "1 1")
+    assert await teams.releases() == [("shop signs" if is_joint else "shop", "running")]
+    revision = staged["version"][1]
+    option = f"--revision {revision}" if is_joint else "--app shop"
+    advice = f"continues; to withdraw it, run `tiercast rollout abort {option}`"
+    assert any(one.endswith(advice) for one in response["warnings"])
+    selector = {"revision": revision} if is_joint else {"application": "shop"}
+    assert (await teams.steer("abort", **selector))[0] == ""
+    await teams.run(6)
+    assert (await teams.text(), await teams.releases()) == (source("1", "2", STAGED), [])
+
+
+async def test_an_urgent_rollback_that_cannot_pass_names_the_command_that_withdraws_the_staged_release():
+    teams = await teams_at_version_2()
+    await teams.change(source("3", "2", STAGED), 4)
+    code, error = await roll_back(teams, "shop", urgent=True)
+    assert (code, "`tiercast rollout abort --app shop`" in error["hint"]) == ("conflict", True)
+
+
+@pytest.mark.parametrize("options", [{}, {"urgent": True}, NIGHT], ids=str)
+@pytest.mark.parametrize("shared", [{}, REGION], ids=["own", "joint"])
+async def test_a_rollback_to_a_revision_with_the_active_section_changes_nothing(shared, options):
+    teams = await teams_at_version_2()
+    active = teams.ctx.state.version.revision
+    await teams.change(source("3", "2", STAGED, shared), 4)
+    before = await teams.releases()
+    response = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", to=active, **options))
+    assert (response["unchanged"], await teams.releases()) == (True, before)
 
 
 async def test_a_pin_that_alters_only_the_staged_release_does_not_send_a_rollback_further_back():
