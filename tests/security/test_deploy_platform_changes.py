@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.apitypes import base
-from coordinator.mic.rollout.planning import owed_releases
+from coordinator.mic.rollout.planning import owed_releases, shared_holds
 from tests.security.test_deploy_scope import (
     ONLY_SIGNS,
     OTHER_FONT,
@@ -106,17 +106,45 @@ async def test_a_new_port_is_refused_if_its_caller_must_keep_waiting():
     await teams.succeed(*apply(section("2", listening(9000)), urgent=True))
 
 
-async def test_a_fix_goes_ahead_while_an_offline_branch_waits_for_a_port_of_another_application():
-    def shop_on(port):
-        shop = {"templates": {"shop": {"params": {"ready": {"tcp": port}}}}}
-        return settings(shop=shop, signs=calling)
+CALLING = template(params={"environment": {"SHOP": "{port:shop}"}})
 
-    calling = template(params={"environment": {"SHOP": "{port:shop}"}})
+
+def shop_on(port):
+    shop = {"templates": {"shop": {"params": {"ready": {"tcp": port}}}}}
+    return settings(shop=shop, signs=CALLING)
+
+
+async def with_waiting_port():
+    """The north has switched to the shop's new port, and the offline south waits for its window."""
     teams = await teams_with(shop_on(9000))
     teams.servers["south-a"].is_online = False
     await teams.change(source("1", "1", shop_on(9001)), **NIGHT)
     await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
-    await teams.succeed(*apply(section("2", calling), urgent=True))
+    return teams
+
+
+async def test_a_fix_goes_ahead_while_an_offline_branch_waits_for_a_port_of_another_application():
+    teams = await with_waiting_port()
+    await teams.succeed(*apply(section("2", CALLING), urgent=True))
+    await check_south_keeps_its_window(teams, "2")
+
+
+@pytest.mark.parametrize("has_aborted", [False, True])
+async def test_a_pause_of_the_called_application_neither_rejects_a_fix_nor_lets_it_hurry_the_port(
+    has_aborted,
+):
+    teams = await with_waiting_port()
+    teams.servers["south-a"].is_online = True
+    await teams.change(source("2", "1", shop_on(9001)), 20, **NIGHT)
+    if has_aborted:
+        await teams.succeed(*apply(section("3", CALLING), **NIGHT))
+        await teams.succeed(*steer("abort"))
+    assert (await teams.steer("pause", application="shop"))[0] == ""
+    await teams.run(4)
+    assert await shared_holds.held_calls(teams.ctx)
+    response = await teams.succeed(*apply(section("2", CALLING), urgent=True))
+    assert any("south-a must still start" in warning for warning in response["warnings"])
+    assert (await teams.steer("resume", application="shop"))[0] == ""
     await check_south_keeps_its_window(teams, "2")
 
 

@@ -552,7 +552,6 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
             ctx, record, txn.state.version, txn.state.content.digest, txn.state.rollout
         )
     document, staged = await overtaking.documents_undoing_owed_release(ctx, record)
-    await shared_windows.check_return(ctx, record, document.document)
     txn.end_owed(record)
     if running is None:
         txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))

@@ -160,7 +160,8 @@ async def hold_both_sides(ctx: context.RequestContext, state: mic_state.State) -
             if not position.changes:
                 revision = max(position.desired, state.version.revision)
                 unlisted.setdefault((side.application, revision), set()).add(side.name)
-            for change in position.changes:
+            # Later entries cannot pass a hold, and suspending one of them would erase the window before it.
+            for change in position.changes[: restarts.urgent_prefix_length(position.changes)]:
                 starts_stage = position.desired > state.version.revision and change is position.changes[-1]
                 if restarts.overrides_halt(change.conditions) and (
                     starts_stage or await _has_value(call, change.revision)

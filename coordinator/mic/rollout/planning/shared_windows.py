@@ -125,20 +125,6 @@ async def _sides_delaying_undo(
     return result
 
 
-async def check_return(ctx: context.RequestContext, record: Record, restored: model.Document) -> None:
-    """Reject the undo of an owed release, if a later release would delay only one side of a call."""
-    if len(ctx.applications) <= 1:
-        return
-    expanded = await plan.run_in_thread_if_large(ctx.state, expansion.expand, restored)
-    if delayed := await _sides_delaying_undo(ctx, expanded):
-        name = min(delayed)
-        raise errors.RefusedError(
-            f"revision {record.first_version.revision} cannot be undone on its own, because two applications must return to "
-            f"an address or a port together, and a later release of {name} waits for its window",
-            hint=f"abort that release first, or start it with `tiercast rollout resume --now --app {name}`",
-        )
-
-
 async def changes_after_undo(
     ctx: context.RequestContext, after: mic_state.State, undo: Policy
 ) -> list[tuple[objects.PendingChange, set[names.ServerId]]]:
@@ -290,7 +276,11 @@ def check(
             )
     if any(proposal.request.kind in policy.UNDOS for _, proposal in releases):
         return  # a hold delays an undo instead
+    # A team cannot end the hold, so its urgent change waits on the held servers and goes ahead on the others.
+    is_team = any(proposal.caller.team is not None for _, proposal in releases)
     for one in (one for one in held if not outcome.replaces_value(one.call)):
+        if is_team and any(map(outcome.hurries, one.call.sides)):
+            continue
         hurried = {side.application for side in one.call.sides if outcome.hurries(side)}
         if (len(hurried) == 1 and hurried != one.halted_alone) or (
             (one.halted_alone or not one.is_halted_jointly) and outcome.separates(one.call)
@@ -431,8 +421,8 @@ async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> Non
         if call.value_in(after.expanded) == call.value and switches(call.caller) != switches(call.callee):
             raise _separation_error(
                 call,
-                "first abort the waiting change, which `tiercast rollout` lists; or start it with "
-                "`tiercast rollout resume --now`, and then use `tiercast rollback`",
+                "an administrator must first abort the waiting change, or start it for both applications with "
+                "`rollout resume --now`; then use `tiercast rollback`",
             )
 
 

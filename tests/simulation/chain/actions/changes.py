@@ -143,6 +143,12 @@ def request_abort(world, *options):
     return result
 
 
+@registry.action(weight=0, revision=(1,))
+def abort_revision(world, revision):
+    """For stories: the abort of this release must be accepted."""
+    world.request("abort", ("rollout", "abort", "--revision", revision), must=True)
+
+
 def check_possible(result):
     if "the last site relay" in result.errors:
         return  # the first revision has no relay, and no change may leave a site without one
