@@ -203,7 +203,7 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """How to handle a rollback that needs a migration; see `Apply.steps`."""
     application: str = ""
     """Restore only this application's section."""
-    withdraw_staged: bool = False
+    withdraw_staged: bool | msgspec.UnsetType = msgspec.UNSET
     """Withdraw the application's staged release if `to` has the active section; see `HistoryView.back_from_staged`."""
 
 

@@ -172,7 +172,8 @@ async def test_a_team_validates_plans_applies_steers_and_rolls_back_its_applicat
     await teams.succeed(*steer("abort", "", revision=teams.ctx.state.prepared.record.revision))
     assert both(teams) == ("1 1", "2 2")
     await teams.succeed(*apply(section("4", STAGED)))
-    await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs"))
+    kept = (await teams.answer(Verb.HISTORY, base.History(application="signs")))["back_from_staged"]
+    await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs", to=kept, withdraw_staged=True))
     assert (both(teams), await teams.releases()) == (("1 1", "2 2"), [])
     await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs"))
     assert both(teams) == ("1 1", "1 1")

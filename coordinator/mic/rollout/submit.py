@@ -51,7 +51,14 @@ async def rollback(
     `apply`.
     """
     source = base.Source(revision=arguments.to)
-    return await submit(ctx, caller, _change_request(caller, arguments, source=source, kind=Kind.ROLLBACK))
+    change = _change_request(
+        caller,
+        arguments,
+        source=source,
+        kind=Kind.ROLLBACK,
+        withdraw_staged=arguments.withdraw_staged is True,
+    )
+    return await submit(ctx, caller, change)
 
 
 async def prepare(

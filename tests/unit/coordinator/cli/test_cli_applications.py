@@ -92,8 +92,8 @@ def test_an_apply_lists_a_part_that_only_ends_a_rollout_without_waiting_for_it(c
         ("", (41, True)),
         ("--replace", (41, True)),
         ("--urgent --replace", (41, True)),
-        ("--urgent", (40, False)),
-        ("--to 41", (41, False)),
+        ("--urgent", (40, msgspec.UNSET)),
+        ("--to 41", (41, msgspec.UNSET)),
     ],
 )
 def test_a_rollback_withdraws_a_staged_release_unless_it_is_urgent_or_names_a_revision(cli, options, target):
