@@ -459,7 +459,7 @@ class RestartPredictor:
         self, server: Server, target: TargetInterpreter, wanted: int, own: Programs
     ) -> Restart | None:
         """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""
-        revisions, expected = self._revisions, self._before.revision(server)
+        revisions, expected = self._revisions, self._expected_revision(server, target)
         programs = revisions.programs(server, server.runs, wanted)
         if not revisions.programs(server, server.runs, expected):
             return self._switch(server, target, wanted, programs, is_own=bool(own)) if programs else None
@@ -480,6 +480,17 @@ class RestartPredictor:
             waiting_revisions=tuple(sorted(numbers)),
             earlier_window=earlier.window,
         )
+
+    def _expected_revision(self, server: Server, target: TargetInterpreter) -> int:
+        """Return the revision that a server may start before it receives `target`. A waiting canary learns of the
+        withdrawal of its revision immediately, however late the stage of the next rollout comes.
+        """
+        expected = self._before.revision(server)
+        if target is self._after or not self._is_withdrawn(expected):
+            return expected
+        earlier = self._before.timing(server, expected, self._revisions.document(expected))
+        is_in_time = self._gets_target_before_start(server, earlier, self._after)
+        return self._before.target.active.revision if is_in_time else expected
 
     def _is_withdrawn(self, revision: int) -> bool:
         """Return whether a revision is staged before the change, and the change neither activates nor continues it."""
