@@ -131,6 +131,8 @@ class Steering(msgspec.Struct, eq=False):
     status: int | None = None
     team: str = ""
     """Empty if the command concerns all applications."""
+    revision: int = 0
+    """The release that the command names, or 0."""
 
 
 class Jam(msgspec.Struct, eq=False):

@@ -184,9 +184,15 @@ def steer(world, how):
 
 
 def steer_with(world, words):
+    """If the named application takes part in a joint release, name that release instead, as the error suggests."""
     steering = Steering(words[1], KERNEL.now, team=applications.team_named(words))
     world.records.steerings.append(steering)
-    steering.status = world.tiercast(*words).status
+    result = world.tiercast(*words)
+    hint = rf"to act on all its applications, run `tiercast rollout {steering.how} --revision (\d+)`"
+    if joint := re.search(hint, result.errors):
+        steering.team, steering.revision = "", int(joint[1])
+        result = world.tiercast(*words[:2], "--revision", steering.revision)
+    steering.status = result.status
     for own in applications.views(world.records):
         releases.check_steering(own, steering)
 

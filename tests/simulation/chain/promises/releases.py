@@ -113,8 +113,10 @@ def check_start(records, run):
 def _brakes(records, release):
     """Yield what holds a release back, since when, and the sites that must have reported it."""
     steerings = [one for one in records.steerings if one.at > release.at]
-    if steerings and steerings[-1].how == "pause" and steerings[-1].status == 0:
-        yield "is paused", steerings[-1].at, ()
+    last = steerings[-1] if steerings else None
+    is_paused = last and last.how == "pause" and last.status == 0
+    if is_paused and (not last.revision or last.revision == (release.forecast or {}).get("revision")):
+        yield "is paused", last.at, ()
     if not steerings and (failed := _first_failure(records, release)):
         yield f"has failed at {failed.site}", failed.ended_at, (failed.site,)
 
