@@ -1,5 +1,7 @@
 """Plans one release of a configuration change, and resolves its policy. The result has not been checked by `guards` yet."""
 
+from collections.abc import Iterator
+
 import msgspec
 
 from coordinator.config.changes import transition
@@ -176,6 +178,8 @@ async def _add_context_warnings(
     record = ctx.state.latest_rollout.in_progress
     if course.replaces and record is not None and not change.withdraws_release:
         warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
+    if change.options.replace:
+        warnings += tuple(_joint_replacement_warnings(ctx, change, change_plan))
     if change.is_rollback and change.application and course.passes and record and not record.activated:
         advice = guards.scope_hint_to_release("to withdraw it, run `tiercast rollout abort`", record)
         warnings += (transition.RuleWarning("rollout", f"{guards.describe(record)} continues; {advice}"),)
@@ -197,6 +201,34 @@ async def _add_context_warnings(
         *backlogs.removal_warnings(ctx, document.document),
     )
     return msgspec.structs.replace(change_plan, warnings=warnings)
+
+
+def _joint_replacement_warnings(
+    ctx: context.RequestContext, change: request.ChangeRequest, change_plan: transition.Plan
+) -> Iterator[transition.RuleWarning]:
+    """Say what `--replace` does to the joint releases that include applications which the change leaves alone."""
+    joint = ctx.root.state.latest_rollout
+    halted = [one for one in joint.owed if one.is_halted and not one.is_replaced]
+    if ctx.track:
+        for record in halted if change.application or change_plan.verdict != "unchanged" else ():
+            if ctx.track in (record.applications or (ctx.track,)):
+                action = "retry" if record.state is rollout_record.State.STOPPED else "resume"
+                yield transition.RuleWarning(
+                    "replace",
+                    f"{guards.describe(record)} is a joint release, so it stays {record.state} and holds its servers "
+                    f"back; to continue it, run `tiercast rollout {action} --revision {record.first_version.revision}`",
+                )
+        return
+    own = {change.application} if change.application else set(change.applications)
+    running = joint.in_progress
+    for record in (*halted, *([running] if running and not running.is_replaceable else ())):
+        if own and (others := sorted(set(record.applications) - own)):
+            result = "continues without its controls" if record.activated else "is withdrawn too"
+            yield transition.RuleWarning(
+                "replace",
+                f"this change ends {guards.describe(record)}, which is a joint release, so its part for "
+                f"{wording.listing(others)} {result}",
+            )
 
 
 async def _merge_with_running(

@@ -28,6 +28,10 @@ WAITING = frozenset({"held", "reverted", "maintenance"})
 TURNS_S = 420.0  # five replicas that restart a minute apart, or a busy program that gives up
 OPEN_HOURS = (6 * 24 + 2, 6 * 24 + 6, 6 * 24 + 12)
 """Every window of the steps is open at one of these hours of the week, which are on Sunday."""
+HALTED_JOINT_RELEASE = (
+    r"holds its servers back; to continue it, run `tiercast rollout (\w+) --revision (\d+)`"
+)
+"""P14: `--replace` for one application does not continue a release that another application takes part in."""
 
 
 def finish(world):
@@ -97,19 +101,27 @@ def _await_convergence(world):
     is_broken = world.records.broken_versions or any(map(_has_jammed_driver_again, world.records.runs))
     if is_broken or world.records.disturbed(0, only={"upgrade"}):
         return  # a failed replica rightly holds the others back
-    until, opened = KERNEL.now + SETTLE_S, set()
+    until, opened, step = KERNEL.now + SETTLE_S, set(), 0
     while found := _unexplained(_explained(world) - {"held"}, rows := observing.servers(world)):
+        if any(map(is_migration, world.records.accepted())):  # each step waits for a window of its own
+            step = max(step, _awaited_revision(rows))
         if KERNEL.now > max([until, *(end + SETTLE_S for _, _, end in world.records.sales)]):
             raise BrokenPromiseError("P7", f"these servers wait for ever: {'; '.join(found)}")
         for row in filter(_waits_for_window, rows or ()):
-            hours = [hour for hour in OPEN_HOURS if (row["site"], hour) not in opened]
+            hours = [hour for hour in OPEN_HOURS if (row["site"], step, hour) not in opened]
             if hours and not (opened and _is_restarting(world)):
-                opened.add((row["site"], hours[0]))
+                opened.add((row["site"], step, hours[0]))
                 _skip_to(world, row["site"], hours[0])
                 until = KERNEL.now + TURNS_S
                 break
         world.wait(4 * PAUSE_S if opened else PAUSE_S)
         backups.repair_after_adoption(world)
+
+
+def _awaited_revision(rows):
+    """Return the newest revision for which a server waits for its window, or 0."""
+    reasons = " ".join(row["reason"] for row in filter(_waits_for_window, rows or ()))
+    return max(map(int, re.findall(r"to start revision (\d+)", reasons)), default=0)
 
 
 def _has_jammed_driver_again(run):
@@ -154,6 +166,8 @@ def _apply_for_the_last_time(world):
         if (version := int(world.document["variables"]["version"])) not in world.releases:
             world.upload(version)  # the first upload failed
         world.wait(PAUSE_S)
+    for how, revision in dict.fromkeys(re.findall(HALTED_JOINT_RELEASE, result.errors + result.output)):
+        changes.steer_with(world, ("rollout", how, "--revision", revision))  # as the warning suggests
     if world.chain.applications and "already scheduled" in result.errors + result.output:
         changes.hurry(
             world, "resume --now"

@@ -55,13 +55,20 @@ def _include(request, team):
 def note_result(records, request):
     """Check the response to a request. Only the response shows whether the change is a migration, or is no change."""
     _check_accepted(records, request)
-    if request.parts and (changes.is_migration(request) or _repeats_document_with_now(request)):
+    concerns_all = changes.is_migration(request) or _repeats_document_with_now(request)
+    if request.parts and (concerns_all or _ends_joint_release(records, request)):
         for team in PROGRAMS:
             _include(request, team)
     if "a team cannot undo more than its own section" in request.output and teams.SIGNS in request.parts:
         request.parts[teams.SIGNS][0]["rollout"].pop("auto_revert", None)
     if "are released, paused and undone together" in request.output:
         _share_safeguards(request)
+
+
+def _ends_joint_release(records, request):
+    """Return whether `--replace` has ended a joint release, and has warned that this concerns the other team too."""
+    is_ended = "--replace" in request.words and "which is a joint release, so its part for" in request.output
+    return is_ended and records.excuse("P14: ends their joint rollout")
 
 
 def _repeats_document_with_now(request):
