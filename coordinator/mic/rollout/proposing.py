@@ -61,6 +61,7 @@ async def propose(
     )
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
+    rule_warnings = frozenset(change_plan.warnings)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan)
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
@@ -96,6 +97,7 @@ async def propose(
         is_pin_or_rotation=course.is_pin_or_rotation,
         replaces=course.replaces,
         hurried=await precedence.servers_waiting_for_pin(ctx, change),
+        request_warnings=tuple(one for one in change_plan.warnings if one not in rule_warnings),
     )
 
 

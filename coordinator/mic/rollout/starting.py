@@ -430,7 +430,7 @@ def response_for(caller: context.Caller, record: rollout_record.Record, active_r
 def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:
     findings = (finding for finding in proposal.document.warnings if finding.severity == "warning")
     yield from (one.as_line(with_position=bool(proposal.request.application)) for one in findings)
-    warnings: tuple[transition.RuleWarning, ...] = () if proposal.way else proposal.plan.warnings
+    warnings = proposal.warnings
     yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
     if len(warnings) > WARNINGS:
         yield wording.and_more(len(warnings) - WARNINGS, "warning")

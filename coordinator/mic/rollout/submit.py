@@ -432,7 +432,9 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         planned = await plan_pages.with_steps(
             ctx, planned, migration, full=arguments.full, opens_windows=opens
         )
-        lines = (f"warning {one.rule}: {one.message}" for one in rejections)
+        lines = (
+            f"warning {one.rule}: {one.message}" for one in (*proposal.warnings, *rejections, *exposures)
+        )
         planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
     return msgspec.structs.replace(
         planned, text=forecast_text.append_forecast(planned.text, predicted, full=arguments.full)

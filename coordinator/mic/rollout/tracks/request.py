@@ -126,6 +126,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change ends the rollout in progress without `--replace`; see `precedence`."""
     hurried: frozenset[names.ServerName] = frozenset()
     """The servers that stop waiting for their window, because an urgent request repeats the pin that they owe."""
+    request_warnings: tuple[transition.RuleWarning, ...] = ()
+    """The warnings of `plan` that do not come from the change rules, such as the one about a replaced release."""
 
     @property
     def amends_staged(self) -> bool:
@@ -173,6 +175,14 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     def migration_steps(self) -> tuple[steps.Step, ...]:
         """Return the steps of the migration that makes the change, if a migration is needed and possible."""
         return () if self.way is None or self.way.refusals else self.way.steps
+
+    @property
+    def warnings(self) -> tuple[transition.RuleWarning, ...]:
+        """The warnings about the whole change. The steps of a migration list their own warnings."""
+        if self.way is None:
+            return self.plan.warnings
+        of_steps = {one for step in self.way.steps if step.plan for one in step.plan.warnings}
+        return tuple(one for one in self.request_warnings if one not in of_steps)
 
     @property
     def refusals(self) -> tuple[transition.Refusal, ...]:
