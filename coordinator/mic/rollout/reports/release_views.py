@@ -3,7 +3,7 @@ it or have failed.
 """
 
 import collections
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from coordinator import names
 from coordinator.apitypes import stages
@@ -126,7 +126,11 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
         lambda version: version >= entry.version or (own is not None and own.is_contained_in(version)),
         (*entry.already_failing, *(own.already_failing if own else ())),
     )
-    states = {stages.DONE, *_server_progress_states(ctx, attribution, entry)}
+    hurried = {
+        server: await _has_failed_by_changes(ctx, server, revisions, entry)
+        for server, revisions in _early_starting_servers(ctx).items()
+    }
+    states = {stages.DONE, *_server_progress_states(ctx, attribution, entry, hurried)}
     is_open = _STARTING in states or not ctx.settled
     return stages.Release(
         id=entry.id if own is None else own.id,
@@ -141,11 +145,15 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
 
 
 def _server_progress_states(
-    ctx: context.RequestContext, attribution: faults.FailureAttributor, entry: records.Rollout
+    ctx: context.RequestContext,
+    attribution: faults.FailureAttributor,
+    entry: records.Rollout,
+    hurried: Mapping[names.ServerId, bool],
 ) -> Iterator[str]:
-    """Yield the progress of each reachable server that the change has to wait for."""
+    """Yield the progress of each reachable server that the change has to wait for. `hurried` holds the servers that
+    start earlier changes with it, and whether those changes have failed there.
+    """
     view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
-    hurried = _early_starting_servers(ctx)
     for server, place in view.targets.items():
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
@@ -162,9 +170,9 @@ def _server_progress_states(
             yield stages.RUNNING
         elif not attribution.has_started(server):
             wait = _wait_reason(ctx, server)
-            if is_affected or (place.name in hurried and wait == stages.RUNNING):
+            if is_affected or (server in hurried and wait == stages.RUNNING):
                 yield wait
-        elif place.name in hurried and _has_new_failure(facts, entry):
+        elif hurried.get(server):
             yield stages.FAILED
         elif is_affected:
             result = attribution.verdict(server, now).health
@@ -185,12 +193,12 @@ def _must_leave_later_revision(
     return restart is not None and runs > entry.version.revision and runs in restart.changes
 
 
-def _early_starting_servers(ctx: context.RequestContext) -> set[names.ServerName]:
-    """Return the servers that start earlier changes together with the active revision, without a window. The active
-    revision answers for those changes too.
+def _early_starting_servers(ctx: context.RequestContext) -> dict[names.ServerId, set[int]]:
+    """Return the servers that start earlier changes together with the active revision, without a window, each with the
+    revisions of its pending changes. The active revision answers for those changes too.
     """
     active, target = ctx.state.last_change.revision, ctx.state.content.target
-    result = set()
+    result: dict[names.ServerName, set[int]] = {}
     for server, listed in (
         () if target is None else pending.by_server(target.content, ctx.state.document).items()
     ):
@@ -198,15 +206,30 @@ def _early_starting_servers(ctx: context.RequestContext) -> set[names.ServerName
             changes = [one for one in listed if one.revision <= active and one.application == application]
             owed = restarts.combine_conditions(change.conditions for change in changes)
             if owed is not None and not owed.period and any(change.revision < active for change in changes):
-                result.add(server)
-    return result
+                result.setdefault(server, set()).update(change.revision for change in changes)
+    return {server: result[one.name] for server, one in ctx.convergence.targets.items() if one.name in result}
 
 
-def _has_new_failure(facts: convergence.Facts, entry: records.Rollout) -> bool:
+async def _has_failed_by_changes(
+    ctx: context.RequestContext, server: names.ServerId, revisions: Collection[int], entry: records.Rollout
+) -> bool:
+    """Return whether a server has a new failure in a role that the active revision or one of the `revisions` affects."""
+    facts, name = ctx.convergence.facts[server], ctx.convergence.targets[server].name
     roles = () if facts.ack is None or facts.sync is not _Sync.FAILED else facts.ack.roles
-    return any(
-        one.outcome is not messages.Outcome.OK and one.role not in entry.already_failing for one in roles
+    failed = {one.role for one in roles if one.outcome is not messages.Outcome.OK}.difference(
+        entry.already_failing
     )
+    if not failed:
+        return False
+    # One pending change can stand for several releases.
+    owed = (one.own_revision for one in ctx.state.latest_rollout.owed if name in one.owing)
+    for revision in sorted({entry.version.revision, *revisions, *owed}):
+        scope = await scopes.of_revision(ctx, revision)
+        if scope is None or any(
+            scope.servers_that_can_break_role(one, name, ctx.state.expanded) for one in failed
+        ):
+            return True
+    return False
 
 
 def _wait_reason(ctx: context.RequestContext, server: names.ServerId) -> str:
