@@ -148,6 +148,8 @@ class Records:
     def __init__(self):
         self.program = "shop"
         """The program whose version a release changes. `applications.view` has another one for the signs."""
+        self.unrestricted = None
+        """In a view of some programs, the records of all programs."""
         self.release_ids = {}
         """The ID under which `tiercast rollout` has first listed each release, by its program and its number."""
         self.requests = []

@@ -155,7 +155,7 @@ def views(records):
 
 def _restricted(records, team):
     result = copy.copy(records)
-    result.program = PROGRAMS[team]
+    result.program, result.unrestricted = PROGRAMS[team], records
     result.requests = [
         msgspec.structs.replace(
             one,
@@ -181,6 +181,7 @@ def by_forecasts(records):
         return
     for programs in (*teams.APPLICATIONS.values(), ("printer",)):
         result = copy.copy(records)
+        result.unrestricted = records
         result.requests = [
             msgspec.structs.replace(one, forecast=_forecast(one, programs[0]))
             for one in records.requests

@@ -13,7 +13,7 @@ import math
 import msgspec
 
 from tests.simulation.chain import document
-from tests.simulation.chain.promises import addresses, changes, refreshes
+from tests.simulation.chain.promises import addresses, changes, refreshes, windows
 from tests.simulation.chain.records import BrokenPromiseError
 
 ARRIVAL_S = 20.0  # from a command to the last stop that a server had decided before it
@@ -233,11 +233,10 @@ def _is_due(records, entry, run):
     if entry.group["at"] - EARLY_S <= run.stopped_wall:
         return True
     since, now = entry.request.at, run.stopped_at
-    is_rotating = any(
-        one.kind == "rotate" and run.settings.get("password", math.inf) < one.number
-        for one in records.accepted()
-    )
-    servers = {one.server for one in records.runs if one.site == run.site} if is_rotating else {run.server}
+    whole, users = records.unrestricted or records, (run, *windows.password_users_beside(records, run))
+    password = min(one.settings.get("password", math.inf) for one in users)
+    is_rotating = any(one.kind == "rotate" and password < one.number for one in whole.accepted())
+    servers = {one.server for one in whole.runs if one.site == run.site} if is_rotating else {run.server}
     if any(server in servers and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides):
         return records.excuse("P8: `server open-window`", run)
     if any(

@@ -6,6 +6,7 @@ import zoneinfo
 
 import msgspec
 
+from tests.simulation.chain import teams
 from tests.simulation.chain.promises import changes, customers
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -60,17 +61,40 @@ def check_start(records, run):
 def _starters(records, stopped, run):
     """Yield the stop as it would be on each server that can start it. All users of a password switch together."""
     yield stopped
-    if run.settings.get("password") != stopped.settings.get("password"):
+    last = records.accepted()[-1]
+    if run.settings.get("password") != stopped.settings.get("password") or any(
+        (changes.value_in(last, one.role, "password") or 0) > one.settings["password"]
+        for one in password_users_beside(records, run.previous)
+    ):
         servers = {one.server for one in records.runs if one.site == run.site and "password" in one.settings}
         yield from (msgspec.structs.replace(stopped, server=one) for one in sorted(servers - {run.server}))
 
 
+def password_users_beside(records, stopped):
+    """Return the runs with a password that a program without one had beside it when it stopped. A server starts one
+    revision of an application as a whole, so the program restarts when they switch.
+    """
+    if "password" in stopped.settings:
+        return []
+    records, moment = records.unrestricted or records, min(stopped.stopped_at, stopped.ended_at)
+    wanted = records.before(moment).accepted()[-1].document
+    return [
+        one
+        for one in records.runs
+        if one.server == stopped.server and "password" in one.settings
+        if one.started_at <= moment <= one.ended_at + BEGUN_S
+        if teams.application_of(wanted, one.program) == teams.application_of(wanted, stopped.program)
+    ]
+
+
 def follows_password(records, run):
-    """Return whether a program gets a new password with which another server of its site has already started."""
+    """Return whether a program's server gets a new password with which another server of its site has already started."""
     old, new = (one.settings.get("password", 0) for one in (run.previous, run))
     others = (one for one in records.runs if one.site == run.site and one.server != run.server)
-    is_following = old < new and any(
-        one.settings.get("password") == new and one.started_at <= run.started_at for one in others
+    started = {one.settings.get("password", 0) for one in others if one.started_at <= run.started_at}
+    is_following = (old < new and new in started) or any(
+        one.settings["password"] < max(started, default=0)
+        for one in password_users_beside(records, run.previous)
     )
     return is_following and records.excuse("P2: follows the other users of a secret")
 
