@@ -173,15 +173,15 @@ def _digest(value: object) -> bytes:
 
 def _piece(file: int, text: document_stream.Text, part: merge.ParsedPart) -> YamlDocumentEntry:
     own, root, offset = text.text.removesuffix("\n").split("\n"), part.marks(), text.lines_before
-    keys = _blocks(own, root, len(own), offset)
+    keys = entry_ranges(own, root, len(own), offset)
     sections: Mapping[str, EntryLineRange | None] = {}
     if KEY in keys:
         outer, mark = keys[KEY], positions.nearest(root, (KEY,))[0]
-        sections = _blocks(own, mark, None if outer is None else outer.end - offset, offset)
+        sections = entry_ranges(own, mark, None if outer is None else outer.end - offset, offset)
     return YamlDocumentEntry(file, offset, offset + len(own), keys, sections)
 
 
-def _blocks(
+def entry_ranges(
     own: Sequence[str], mark: positions.PositionNode, end: int | None, offset: int
 ) -> dict[str, EntryLineRange | None]:
     """Return the lines of each entry of a map that ends before the line `end`, if it has lines of its own."""

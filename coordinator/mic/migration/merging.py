@@ -13,8 +13,9 @@ from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
 from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge
-from coordinator.config.reading import application_sections
-from coordinator.mic.config import document_source, kept_source, plan, revision_traces
+from coordinator.config.reading import application_sections, content_merge
+from coordinator.mic.artifacts import pinning
+from coordinator.mic.config import document_source, kept_source, plan, revision_traces, secret_pins
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, records, rollout_record, rollout_store
 from coordinator.support import wording
@@ -102,10 +103,12 @@ async def _merged_source_files(
     candidate = await plan.run_in_thread_if_large(
         requested, merged_files, old_destination, old_origin, requested.texts
     )
-    with contextlib.suppress(document_source.InvalidError):
+    with contextlib.suppress(errors.TiercastError):
         if candidate:
-            ready = await document_source.prepare_document(ctx, base.Source(files=candidate))
-            if await source_matches_document(ready, result.base):
+            ready = await pinning.resolve(
+                ctx, await document_source.prepare_document(ctx, base.Source(files=candidate))
+            )
+            if await source_describes(ctx, ready, result.base):
                 return ready.texts, requested.texts, ""
     return (), requested.texts, _NO_SOURCE_AFTER_ABORT
 
@@ -116,6 +119,21 @@ async def source_matches_document(ready: document_source.Prepared, document: mod
         kept_source.is_source(ready.texts)
         and await plan.run_in_thread_if_large(ready, equivalence.same_system, document, ready.document)
     )
+
+
+async def source_describes(
+    ctx: context.RequestContext, ready: document_source.Prepared, document: model.Document
+) -> bool:
+    """Return whether the source files in `ready` describe `document`, apart from the versions of secrets and of Tiercast,
+    which no source states.
+    """
+    if await source_matches_document(ready, document):
+        return True
+    ready = await plan.run_in_thread_if_large(ready, document_source.with_release_of, ctx, ready, document)
+    ready = await plan.run_in_thread_if_large(
+        ready, secret_pins.pin_from_origins, ctx, ready, (document,), ()
+    )
+    return await source_matches_document(ready, document)
 
 
 def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
@@ -155,7 +173,7 @@ def _merged_text(*versions: records.Text) -> str | None:
         application_sections.as_yaml(file.name, file.text) if is_mixed and is_json else file.text
         for file, is_json in zip(versions, are_json, strict=True)
     )
-    return text_merge.merge(common, one, other)
+    return content_merge.merge(common, one, other, text_merge.merge(common, one, other))
 
 
 def _by_position(files: kept_source.Texts) -> dict[str, records.Text]:

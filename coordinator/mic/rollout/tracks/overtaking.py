@@ -34,6 +34,7 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
 _Prepared = document_source.Prepared
+_NO_SOURCE = "your edit cannot be separated from the lines that the rollout changes, so a revision will have no source files"
 
 
 def bypasses_running_rollout(record: Record | None, change: request.ChangeRequest) -> bool:
@@ -176,6 +177,12 @@ async def separate_from_rollout(
             )
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pin_secrets(ctx, now, rotations), warnings=warnings)
+    if is_compiled and any(
+        kept_source.is_source(old.texts) and not new.texts for old, new in ((active, now), (staged, later))
+    ):
+        now = document_source.with_warning(
+            now, _NO_SOURCE, "apply your complete source again when the rollout has ended"
+        )
     later = await plan.run_in_thread_if_large(
         later, document_source.with_release_of, ctx, later, staged.document
     )
@@ -243,10 +250,7 @@ async def _validate_and_attach_source(
         raise merging.OverlapError(f"this change cannot be separated from the rollout: {error.message}")
     texts: kept_source.Texts = ()
     for candidate in filter(None, candidates):
-        compared = await plan.run_in_thread_if_large(
-            candidate, document_source.with_release_of, ctx, candidate, document
-        )
-        if not texts and await merging.source_matches_document(compared, document):
+        if not texts and await merging.source_describes(ctx, candidate, document):
             texts = candidate.texts
     return await document_source.prepare_generated(ctx, document, texts)
 

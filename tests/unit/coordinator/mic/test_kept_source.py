@@ -153,12 +153,32 @@ async def test_a_cancelled_migration_keeps_the_changes_that_were_merged_into_its
     assert await system.text() == source(greeting="hello")
 
 
+async def test_an_edit_in_a_reformatted_file_is_merged_into_the_earlier_source():
+    system = await migrating()
+    await system.apply(msgspec.json.format(source("10.2.0.99", greeting="hi"), indent=-1))
+    await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
+    await system.settle()
+    assert msgspec.json.decode(await system.text()) == msgspec.json.decode(source(greeting="hi"))
+
+
+async def test_the_plan_of_a_migration_warns_that_it_undoes_a_recent_change():
+    system = await System().begin()
+    for text in (source(), source(greeting="hi")):
+        await system.apply(text)
+        await system.settle()
+    assert (await system.plan(source("10.2.0.99")))["text"].count("warning undoes: ") == 1
+    applied = await system.apply(source("10.2.0.99"), steps=-1)
+    assert applied["migration"]
+    assert [warning.partition(":")[0] for warning in applied["warnings"]].count("undoes") == 1
+
+
 async def test_an_edit_that_cannot_be_merged_into_the_earlier_source_is_announced():
     system = await migrating()
-    on_one_line = msgspec.json.encode(msgspec.json.decode(source("10.2.0.99", greeting="hi"))).decode()
-    (finding,) = (await system.plan(on_one_line))["findings"]
+    plain = msgspec.json.decode(source(greeting="hi").replace("{var:n1}", "10.2.0.99"))
+    inlined = msgspec.json.encode(plain | {"variables": {}}).decode()
+    (finding,) = (await system.plan(inlined))["findings"]
     assert "if the migration is aborted" in finding["message"]
-    await system.apply(on_one_line)
+    await system.apply(inlined)
     await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
     await system.settle()
     assert model.SOURCE_SCHEMA not in await system.text()
