@@ -35,6 +35,7 @@ from coordinator.support import wording
 
 _Prepared = document_source.Prepared
 _NO_SOURCE = "your edit cannot be separated from the lines that the rollout changes, so a revision will have no source files"
+_APPLY_AGAIN = "apply your complete source again when the rollout has ended"
 
 
 def bypasses_running_rollout(record: Record | None, change: request.ChangeRequest) -> bool:
@@ -177,18 +178,18 @@ async def separate_from_rollout(
             )
     await merging.check_groups(ctx, now.document, later.document)
     now = msgspec.structs.replace(await secret_pins.pin_secrets(ctx, now, rotations), warnings=warnings)
-    if is_compiled and any(
-        kept_source.is_source(old.texts) and not new.texts for old, new in ((active, now), (staged, later))
-    ):
-        now = document_source.with_warning(
-            now, _NO_SOURCE, "apply your complete source again when the rollout has ended"
-        )
+    if is_compiled and (_loses_source(active, now) or _loses_source(staged, later)):
+        now = document_source.with_warning(now, _NO_SOURCE, _APPLY_AGAIN)
     later = await plan.run_in_thread_if_large(
         later, document_source.with_release_of, ctx, later, staged.document
     )
     return now, await plan.run_in_thread_if_large(
         later, secret_pins.pin_from_origins, ctx, later, (now.document, staged.document), rotations
     )
+
+
+def _loses_source(old: _Prepared, new: _Prepared) -> bool:
+    return kept_source.is_source(old.texts) and not new.texts
 
 
 async def _separate_sources(

@@ -179,9 +179,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def warnings(self) -> tuple[transition.RuleWarning, ...]:
         """The warnings about the whole change. The steps of a migration list their own warnings."""
-        if self.way is None:
+        if not self.migration_steps:
             return self.plan.warnings
-        of_steps = {one for step in self.way.steps if step.plan for one in step.plan.warnings}
+        of_steps = {one for step in self.migration_steps if step.plan for one in step.plan.warnings}
         return tuple(one for one in self.request_warnings if one not in of_steps)
 
     @property

@@ -233,7 +233,10 @@ def _is_due(records, entry, run):
     if entry.group["at"] - EARLY_S <= run.stopped_wall:
         return True
     since, now = entry.request.at, run.stopped_at
-    whole, users = records.unrestricted or records, (run, *windows.password_users_beside(records, run))
+    whole, users = (
+        records.unrestricted or records,
+        (run, *windows.password_users_on_same_server(records, run)),
+    )
     password = min(one.settings.get("password", math.inf) for one in users)
     is_rotating = any(one.kind == "rotate" and password < one.number for one in whole.accepted())
     servers = {one.server for one in whole.runs if one.site == run.site} if is_rotating else {run.server}

@@ -64,13 +64,13 @@ def _starters(records, stopped, run):
     last = records.accepted()[-1]
     if run.settings.get("password") != stopped.settings.get("password") or any(
         (changes.value_in(last, one.role, "password") or 0) > one.settings["password"]
-        for one in password_users_beside(records, run.previous)
+        for one in password_users_on_same_server(records, run.previous)
     ):
         servers = {one.server for one in records.runs if one.site == run.site and "password" in one.settings}
         yield from (msgspec.structs.replace(stopped, server=one) for one in sorted(servers - {run.server}))
 
 
-def password_users_beside(records, stopped):
+def password_users_on_same_server(records, stopped):
     """Return the runs with a password that a program without one had beside it when it stopped. A server starts one
     revision of an application as a whole, so the program restarts when they switch.
     """
@@ -94,7 +94,7 @@ def follows_password(records, run):
     started = {one.settings.get("password", 0) for one in others if one.started_at <= run.started_at}
     is_following = (old < new and new in started) or any(
         one.settings["password"] < max(started, default=0)
-        for one in password_users_beside(records, run.previous)
+        for one in password_users_on_same_server(records, run.previous)
     )
     return is_following and records.excuse("P2: follows the other users of a secret")
 

@@ -213,3 +213,18 @@ def test_source_files_are_merged_although_one_version_has_added_a_file():
         version("../ops/", chain="version: 2", north="tax: 7", west="tax: 19"),
     )
     assert [file.text for file in merged] == ["version: 1", "tax: 7", "tax: 19"]
+
+
+async def test_an_urgent_edit_that_cannot_be_merged_into_the_active_source_is_announced():
+    system = await System().begin()
+    await system.apply(source(note="v1", greeting="{var:note}"))
+    await system.settle()
+    content = system.state.content
+    ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
+    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    await system.apply(source(note="v2", greeting="{var:note}"), stages=("1", "rest"))
+    inlined = msgspec.json.decode(source(greeting="v2"))
+    inlined["roles"]["web1"]["params"]["environment"]["TAX"] = "9%"
+    applied = await system.apply(msgspec.json.encode(inlined).decode(), urgent=True)
+    assert system.state.document.roles["web1"].params["environment"] == {"GREETING": "v1", "TAX": "9%"}
+    assert any("will have no source files" in warning for warning in applied["warnings"])
