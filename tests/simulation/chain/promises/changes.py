@@ -42,6 +42,21 @@ def asking(records, role, setting, old, new):
     return [one for one in later if one.kind in {"apply", "rotate"} and value_in(one, role, setting) == new]
 
 
+def asking_after_loss(records, role, setting, old, new):
+    """Return the requests that have started a change anew, with their own options, after a restore had lost it. Such a
+    request is the first since the restore whose plan lists the change.
+    """
+    requests = asking(records, role, setting, old, new)
+    line = re.compile(rf'restart +{role} on (?:(?!\\n).)*\.{setting.upper()} \S+ -> \\?"{new}\\?"')
+    listing = [one for one in requests if line.search(one.output)]
+    restores = (one.number for one in records.accepted() if one.kind == "restore")
+    first = (
+        next((one for one in listing if requests[0].number < number < one.number), None)
+        for number in restores
+    )
+    return list(filter(None, first))
+
+
 def undoing(records, role, setting, old, new):
     """Return the requests that can have brought an earlier value back."""
     # A role that an urgent change adds during a staged release starts with a value that no request has given it.

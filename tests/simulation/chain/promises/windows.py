@@ -182,6 +182,11 @@ def _is_in_time(stopped, records, role, setting, old, new):
         return True
     if any(one.option("replace") and not window_of(one, stopped.site) for one in asking):
         return True  # the same change has replaced the staged release, without a window for this site
+    if any(
+        not window_of(one, stopped.site)
+        for one in changes.asking_after_loss(records, role, setting, old, new)
+    ):
+        return records.excuse("P2: unless the plan said so")
     if _is_taken_along_by_undo(records, asking[0], stopped):
         return records.excuse("P2: has passed the undone rollout")
     if cannot_ask_its_site(records, stopped, stopped.stopped_at):
@@ -362,6 +367,7 @@ def _must_keep(records, role, setting, old, new):
     causes = asking[:1] + [
         one for one in asking if (undos and one.number > undos[0]) or _replaces(one, asking[0])
     ]  # an undone change starts anew
+    causes += changes.asking_after_loss(records, role, setting, old, new)
     if changes.undoing(records, role, setting, old, new):
         undone, *following = changes.since(
             records, role, setting, old
