@@ -1,23 +1,26 @@
-"""Replaces an application's section although the active revision has no source files.
+"""Separates the parts of applications although the active revision has no source files.
 
-Sites hold only the compiled document, so a revision that a recovery adopts from a site has no source. The section is then
+Sites hold only the compiled document, so a revision that a recovery adopts from a site has no source. A new section is then
 compiled with the shared part of another source: the last stored one, or the whole document that the user has given. Only
 the application's roles are taken from the result, so an outdated section of another application changes nothing. The
 new revision has source files again as soon as either source describes all of it.
 """
 
 import contextlib
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import application_parts, topology
+from coordinator.config import application_parts, equivalence, model, topology
+from coordinator.config.migration import merge
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.rollout.tracks import composition
+from coordinator.mic.state.rollout_record import Record
 
 _Prepared = document_source.Prepared
 _Texts = kept_source.Texts
@@ -70,6 +73,64 @@ async def with_roles_of_revision(ctx: context.RequestContext, application: str, 
             hint=f"apply the earlier section with `tiercast apply --app {application}`",
         )
     return await pinning.resolve(ctx, await _with_roles_of(ctx, active, earlier, application))
+
+
+async def without_staged(
+    ctx: context.RequestContext, requested: _Prepared, staged: Iterable[Record]
+) -> tuple[_Prepared, list[Record]]:
+    """Return a document without those of the `staged` releases that it merely contains, and the records of those releases.
+    The compiled documents are compared, so the result has no source files if it lacks a release.
+    """
+    active, repeated = await secret_pins.active_document(ctx), []
+    result = await secret_pins.pin_secrets(ctx, requested, ())
+    for record in staged:
+        release = await composition.staged_document(ctx, record)
+        owners = composition.release_applications(ctx, record)
+        with contextlib.suppress(
+            merging.OverlapError, msgspec.ValidationError
+        ):  # the change depends on the release
+            flat = await plan.run_in_thread_if_large(
+                result, _without_release, result.document, active.document, release.document, owners
+            )
+            if flat is not None:
+                result = await composition.validate_combination(ctx, flat, ())
+                repeated.append(record)
+    if not repeated:
+        return requested, []
+    warned = document_source.with_warning(
+        msgspec.structs.replace(result, former=requested.former, inferred=requested.inferred),
+        "your source files are not stored, because they contain a staged release and the earlier files are lost",
+        "apply the whole document again when that release has ended",
+    )
+    return warned, repeated
+
+
+def _without_release(
+    requested: model.Document, active: model.Document, release: model.Document, owners: tuple[str, ...]
+) -> model.Document | None:
+    """Return `requested` without the change from `active` to `release`, or None if it lacks or alters that change."""
+    documents = active, release, requested
+    before, staged, wanted = (_with_same_copies(one, documents) for one in documents)
+    result, overlap = merge.merge_with_conflicts(before, staged, before, wanted)
+    if overlap or equivalence.same_system(result.active, requested):
+        return None
+    altered = application_parts.changed_applications(release, requested)
+    unchanged = {name for name in owners if name not in altered}
+    return application_parts.merge_applications(result.active, active, unchanged)
+
+
+def _with_same_copies(document: model.Document, others: Sequence[model.Document]) -> model.Document:
+    """Copy a parameter from a role's template if the role has its own copy in another document. The compiler copies whole
+    parameters, so a merge would otherwise mistake the release's value in a new copy for an edit.
+    """
+    roles = dict(document.roles)
+    for name, role in document.roles.items():
+        inherited = document.templates[role.like].params if role.like else {}
+        keys = {key for one in others if name in one.roles for key in one.roles[name].params}
+        if missing := sorted(keys.intersection(inherited).difference(role.params)):
+            copies = {key: inherited[key] for key in missing}
+            roles[name] = msgspec.structs.replace(role, params={**role.params, **copies})
+    return msgspec.structs.replace(document, roles=roles)
 
 
 async def _with_roles_of(

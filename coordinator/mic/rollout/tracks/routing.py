@@ -342,16 +342,11 @@ async def _without_staged(
     user's files usually contain them, because they describe the state that is wanted in the end.
     """
     staged = [record for latest in ctx.state.tracks.values() if (record := latest.staged) is not None]
-    if (
-        not staged
-        or change.adopted
-        or change.rotations
-        or not composition.all_have_sources(requested, active)
-    ):
+    if not staged or change.adopted or change.rotations or not composition.all_have_sources(requested):
         return requested, []
     prepared = await kept_source.files_of_revision(ctx, staged[0].version.revision)
-    if not kept_source.is_source(prepared):
-        return requested, []
+    if not (kept_source.is_source(prepared) and composition.all_have_sources(active)):
+        return await lost_source.without_staged(ctx, requested, [one for one in staged if one not in kept])
     of_rollouts = await section_history.differing_sections(active.texts, prepared)
     of_request, texts, repeated = (
         await section_history.differing_sections(prepared, requested.texts),
