@@ -20,6 +20,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import (
+    addresses,
     artifact_references,
     document_pair,
     expansion,
@@ -198,6 +199,8 @@ async def live_documents(
     for outline_digest, revision in revisions.items():
         document = current.document if outline_digest == active else await ctx.document(revision)
         assert document is not None
+        if current.records[revision].generation < current.version.generation:
+            document = with_usable_address(ctx, document)  # no migration can bring the lost address back
         version = names.Version(current.version.generation, revision)
         live = transition.DocumentInUse(version, document, servers[outline_digest])
         if outline_digest == active:  # entities and domain data only exist under the active document
@@ -210,6 +213,20 @@ async def live_documents(
             )
         result.append(live)
     return tuple(result)
+
+
+def with_usable_address(ctx: context.RequestContext, document: model.Document) -> model.Document:
+    """Give an earlier document the coordinator's present address if the machine lacks the earlier one, as it does after
+    a restore elsewhere.
+    """
+    server = ctx.deps.server
+    active, other = ctx.state.document.servers.get(server), document.servers.get(server)
+    if active is None or other is None:
+        return document
+    current, earlier = expansion.control_address(active), expansion.control_address(other)
+    if current == earlier or ctx.deps.can_listen_on(earlier):
+        return document
+    return addresses.with_control_address(document, server, current)
 
 
 def offline_servers(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:

@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages as stage_types
-from coordinator.config import addresses, expansion, model
+from coordinator.config import model
 from coordinator.config.changes import diff, transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
@@ -574,16 +574,8 @@ async def _with_usable_address(
     ctx: context.RequestContext, wanted: document_source.Prepared
 ) -> document_source.Prepared:
     """Keep the coordinator's address if its machine lacks the one in `wanted`, as it does after a restore elsewhere."""
-    server = ctx.deps.server
-    old, new = ctx.state.document.servers.get(server), wanted.document.servers.get(server)
-    if old is None or new is None:
-        return wanted
-    current, earlier = expansion.control_address(old), expansion.control_address(new)
-    if current == earlier or ctx.deps.can_listen_on(earlier):
-        return wanted
-    return await document_source.prepare_generated(
-        ctx, addresses.with_control_address(wanted.document, server, current), ()
-    )
+    usable = plan.with_usable_address(ctx, wanted.document)
+    return wanted if usable is wanted.document else await document_source.prepare_generated(ctx, usable, ())
 
 
 def _reversed_migration_record(
