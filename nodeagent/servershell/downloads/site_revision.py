@@ -161,10 +161,15 @@ class SiteRevisionLookup:
                 continue
             if (package := await self._from_peers(application, version, peers[version].values())) is None:
                 continue
-            # The server owes all changes since its last report, but the target may list them under a later revision.
-            newer = read(package)
-            owed_until = wanted if is_reported else newer
-            if found is None or evidence.shows_switch(read(found), newer, peers[version], owed_until):
+            if found is None:
+                found = package
+                continue
+            # The target may list the changes that the server owes under a later revision than their own.
+            current, newer = read(found), read(package)
+            is_owed = is_reported or evidence.has_replica_behind(
+                current, newer, peers.get(current.version, ())
+            )
+            if evidence.shows_switch(current, newer, peers[version], wanted if is_owed else newer):
                 found = package
         if found is None and older:
             _raise_unreachable("no server of the site has supplied its revision")

@@ -92,6 +92,18 @@ class Evidence:
                 return True
         return False
 
+    def has_replica_behind(
+        self, old: Revision, new: Revision, running_old: Collection[names.ServerName]
+    ) -> bool:
+        """Return whether one of the peers `running_old` has yet to start a change that `new` makes to a program of this
+        server.
+        """
+        own, *others = (
+            {name for _, name in replica_sets.changing_roles(old.excerpt, new.excerpt, server)}
+            for server in (self._own.name, *running_old)
+        )
+        return any(own & changed for changed in others)
+
     def lacks_witness(self, version: names.Version, responding: Collection[names.ServerName]) -> bool:
         """Return whether a revision has a change that waits on this server, but on none of the `responding` peers."""
         if version.generation != self._generation:
@@ -112,9 +124,8 @@ class Evidence:
     def _conditions(
         self, server: names.ServerName, old: Revision, new: Revision
     ) -> objects.RestartConditions | None:
-        if new.version.generation != self._generation:
-            return None
-        since = old.version.revision if old.version.generation == self._generation else 0
+        """A recovery keeps the revision numbers of the pending changes, so they apply within an earlier generation too."""
+        since = old.version.revision if old.version.generation == new.version.generation else 0
         return restarts.conditions(self._policy, self._servers, server, since, new.version.revision)
 
 
