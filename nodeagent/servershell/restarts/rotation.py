@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, shared_secrets, topology
+from coordinator.config import expansion, replica_sets, shared_secrets, standby, topology
 from coordinator.propagation.protocol import restarts, rotation_progress
 
 OPEN_POLL_S = 1.0
@@ -42,6 +42,8 @@ class Secret(msgspec.Struct, frozen=True):
     """All users on the partners' servers."""
     clients: tuple[names.RoleName, ...]
     """The users on this server."""
+    standbys: Mapping[names.ServerName, names.ServerName | None] = {}
+    """For each server whose providers are all standbys, the server of their active instance. None is this server."""
 
 
 class Rotation(msgspec.Struct, frozen=True):
@@ -86,9 +88,30 @@ def for_switch(
                 tuple((role.server, role.name) for role in providers if role.server in first),
                 tuple((role.server, role.name) for role in shared.users if role.server in targets),
                 tuple(role.name for role in shared.users if role.server == server and role not in providers),
+                _standby_servers(providers, wanted, server, promoted),
             )
         )
     return Rotation(tuple(secrets), partners, is_provider) if secrets else None
+
+
+def _standby_servers(
+    providers: Collection[expansion.PlacedRole],
+    wanted: expansion.Expanded,
+    server: names.ServerName,
+    promoted: Collection[names.ServerName],
+) -> dict[names.ServerName, names.ServerName | None]:
+    """Return `Secret.standbys`."""
+    groups, active = standby.groups(wanted), dict[names.ServerName, list[names.ServerName]]()
+    for role in providers:
+        assert role.server is not None
+        group = groups.get(standby.name_of(role)) if role.lease else None
+        serving = role.server if group is None else replica_sets.active_server(group, promoted)
+        active.setdefault(role.server, []).append(serving)
+    return {
+        name: None if servers[0] == server else servers[0]
+        for name, servers in active.items()
+        if name not in servers
+    }
 
 
 def is_version_in_use(
@@ -177,7 +200,7 @@ class Partners:
 
     @property
     def roles_with_rejected_secret(self) -> frozenset[names.RoleName]:
-        """The roles of this server whose provider no longer accepts their version of a secret."""
+        """The roles of this server whose version of a secret is no longer accepted by a provider or its standby."""
         return frozenset(
             role
             for one in self._secrets()
@@ -187,8 +210,21 @@ class Partners:
 
     @property
     def roles_counted_as_down(self) -> frozenset[names.RoleName]:
-        """The `roles_with_rejected_secret` roles, if the wait for another replica may never end. They count as down."""
-        return self.roles_with_rejected_secret if self.is_rotation_impaired else frozenset()
+        """The roles of this server that cannot serve with their version of a secret, if the wait for another replica
+        may never end. They count as down.
+        """
+        return frozenset(
+            role
+            for one in (self._secrets() if self.is_rotation_impaired else ())
+            if self._runs_new_version(one, self._serving_providers(one))
+            for role in one.clients
+        )
+
+    def _serving_providers(self, secret: Secret) -> list[tuple[names.ServerName, names.RoleName]]:
+        """Return the providers that have clients. A standby has none while the server of its active instance responds."""
+        responding = {None, *(self._reports or ())}
+        idle = {name for name, active in secret.standbys.items() if active in responding}
+        return [provider for provider in secret.providers if provider[0] not in idle]
 
     def wait_reason(self, now: float) -> str:
         """Describe the partner for which this server must wait, or return an empty string."""

@@ -116,3 +116,13 @@ def test_a_follower_takes_its_turn_unless_its_replica_is_useless_and_the_other_h
         0.0
     )
     assert (len(request.restarts), request.counts_fallbacks) == (protected, True)
+
+
+@pytest.mark.parametrize(("promoted", "down"), [((), set()), (("a2",), {"shopa1"})])
+def test_a_standby_with_the_new_password_does_not_make_a_replica_useless(promoted, down):
+    old, new = document(OLD, has_standby=True), document(NEW, has_standby=True, tuning="1")
+    partners = rotation.Partners()
+    partners.set_rotation(rotation.for_switch(old, new, "a1", promoted))
+    report = rotation.Progress({"dba2": (NEW,), "shopa2": (NEW,)}, (NEW,), has_failed=True)
+    partners.record_reports({"a2": report}, 0.0)
+    assert partners.roles_counted_as_down == down
