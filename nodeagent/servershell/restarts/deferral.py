@@ -26,6 +26,7 @@ QUICK_TURN_S = 3.0  # the head start of each turn, so that the servers ask for t
 PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused permit to another server
 VERIFY_S = 15.0  # between checks whether a denied permit waits for a server that has moved to another relay
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
+SET_BACK_S = 60.0  # a smaller step of the clock is an ordinary adjustment
 
 _Reason = restart_gate.Reason
 _CLEARANCE = f"the coordinator reports that enough other replicas are ready, or has been silent for {limits.STALE_S:.0f} s"
@@ -165,6 +166,7 @@ class PendingRestart:
         """
         if self.schedule is None:
             return
+        was_set_back = wall < self._wall - SET_BACK_S
         self._wall, self._failed, self._unready, self._is_doubtful = wall, failed, unready, is_doubtful
         if self.schedule.lacks or (
             wall < self.schedule.frozen_until and not self._partners.any_uses_new_secret
@@ -172,6 +174,8 @@ class PendingRestart:
             self._open_until, self._turns_began = -math.inf, None
         elif self._is_in_window(self.schedule):
             self._open_until = now + GRACE_S
+        elif was_set_back:  # only a wrong clock has opened the window
+            self._open_until, self._turns_began = -math.inf, None
         self._advance(self.schedule, now)
         if (
             self.state is State.CLOSED

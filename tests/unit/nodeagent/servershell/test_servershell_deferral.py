@@ -70,6 +70,15 @@ def test_no_window_opens_while_the_clock_is_untrusted(has_window):
     assert machine.is_due
 
 
+def test_a_window_that_a_wrong_clock_has_opened_closes_when_the_clock_is_corrected():
+    machine, noon = deferral.PendingRestart(), utc("2026-01-10 11:00")
+    machine.set_schedule(replace(NIGHTLY, turn=1, needs_clearance=True), 0.0)
+    machine.check_conditions(noon + 14 * 3600, 0.0)
+    assert machine.state is deferral.State.AWAITING_TURN
+    machine.check_conditions(noon + deferral.TURN_S, deferral.TURN_S)
+    assert machine.state is deferral.State.CLOSED
+
+
 @pytest.mark.parametrize(("held_s", "is_due"), [(120, True), (3600, False)])
 def test_a_held_server_follows_only_shortly_after_the_window(held_s, is_due):
     machine, last_minute = deferral.PendingRestart(), utc("2026-01-10 03:59")
