@@ -13,6 +13,8 @@ The module is pure, and the coordinator and the server agents both use it.
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+import msgspec
+
 from coordinator import names
 from coordinator.config import active_references, expansion, model, references, standby, topology
 from coordinator.support import units
@@ -107,6 +109,41 @@ def is_placement_changing(
         for role in (*before, *after)
         if not role.contest
     )
+
+
+def is_losing_replica(
+    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
+) -> bool:
+    """Return whether a change removes a server's last replica of a set that its site keeps. Such a server restarts after
+    all turns, so that the replica serves while the others restart. That does not apply if the change also moves a role of
+    the server or alters its instance of a standby set, because such changes have their own order.
+    """
+    kept = {name_of(wanted, role) for role in wanted.by_server.get(server, ()) if role.running}
+    before = [role for role in current.by_server.get(server, ()) if role.running]
+    lost = {name_of(current, role) for role in before} - kept
+    if not any(other for name in lost for other in others_at_site(wanted, server, name)):
+        return False
+    changing = {role for role, _ in changing_roles(current, wanted, server)}
+    has_instance = any(role.contest and role.name in changing for role in before)
+    return not (has_instance or is_placement_changing(current, wanted, server, ()))
+
+
+def without_added_replicas(
+    current: expansion.Expanded, wanted: expansion.Expanded, site: names.SiteName
+) -> expansion.Expanded:
+    """Return a view of `wanted` in which the replicas that it adds outside a site do not run. The site cannot rely on
+    them, because they may start much later. A replica that is renamed or moved is not an addition.
+    """
+    roles, by_server = dict(wanted.roles), dict(wanted.by_server)
+    running = {name for name, role in current.roles.items() if role.running}
+    for name, role in wanted.roles.items():
+        if name in running or not role.running or role.server is None or role.site == site:
+            continue
+        former = (name_of(current, one) for one in current.by_server.get(role.server, ()) if one.running)
+        if name_of(wanted, role) not in former:
+            roles[name] = msgspec.structs.replace(role, enabled=False)
+            by_server[role.server] = tuple(one for one in by_server[role.server] if one.name != name)
+    return msgspec.structs.replace(wanted, roles=roles, by_server=by_server)
 
 
 def move_rank(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> int:

@@ -16,6 +16,9 @@ from nodeagent.servershell.restarts import rotation as rotations
 
 AWAITED_SERVERS = 32  # of the latest turns before its own, so that a request stays small at a large site
 
+_Rank = tuple[bool, int]
+"""Whether a server restarts after all turns of its site (`replica_sets.is_losing_replica`), and its turn."""
+
 
 class Schedule(msgspec.Struct, frozen=True):
     """The conditions under which this server may start a revision: its maintenance window, its position in the
@@ -67,7 +70,9 @@ class Switch(msgspec.Struct, frozen=True):
     current: expansion.Expanded
     wanted: expansion.Expanded
     read_whole: Callable[[], expansion.Expanded] | None = None
-    """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site."""
+    """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site. See
+    `replica_sets.without_added_replicas`.
+    """
     application: str = ""
     """The application whose roles the documents show, or an empty string if they show all roles."""
     is_server_in_use: bool = False
@@ -165,7 +170,13 @@ def _with_turn_and_permit(
     whole = switch.document_for_counting(owed.keep_per)
     turns = replica_sets.restart_order(whole, owed.keep, owed.keep_per, restart_policy.promoted)
     turn = turns.get(server, 0)
-    earlier = tuple(sorted((one for one in others if turns[one] < turn), key=lambda one: (turns[one], one)))
+    ranks = {
+        one: (replica_sets.is_losing_replica(switch.current, wanted, one), turns.get(one, 0))
+        for one in (server, *others)
+    }
+    earlier = tuple(
+        sorted((one for one in others if ranks[one] < ranks[server]), key=lambda one: (ranks[one], one))
+    )
     rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
@@ -173,7 +184,7 @@ def _with_turn_and_permit(
         whole, restart_policy.promoted
     ).is_local(server, sets, owed.keep, owed.keep_per)
     local_turn = (
-        len(earlier) if is_rearranged else len({turns[other] for other in earlier}) + bool(rearranged)
+        len(earlier) if is_rearranged else len({ranks[other] for other in earlier}) + bool(rearranged)
     )
     relays = tuple((relay.address, relay.port) for relay in topology.site_relays(switch.current, server))
     planned = msgspec.structs.replace(
@@ -204,7 +215,7 @@ def _with_turn_and_permit(
         relays=relays,
         has_several_relays=len({*relays, *later_relays}) > 1,
         replicas=replicas,
-        peers=_peers(switch, replicas, turns),
+        peers=_peers(switch, replicas, ranks),
         is_cut_off=is_cut_off,
     )
 
@@ -222,7 +233,7 @@ def _role_move_order(
 
 
 def _peers(
-    switch: Switch, replicas: tuple[restart_gate.Replica, ...], turns: Mapping[names.ServerName, int]
+    switch: Switch, replicas: tuple[restart_gate.Replica, ...], ranks: Mapping[names.ServerName, _Rank]
 ) -> tuple[restart_permits.Peer, ...]:
     server = switch.own.name
     roles: dict[names.ServerName, list[names.RoleName]] = {}
@@ -230,7 +241,7 @@ def _peers(
         roles.setdefault(replica.server, []).append(replica.role)
     return tuple(
         restart_permits.Peer(
-            place.control_address, tuple(listed), (turns[other], other) < (turns.get(server, 0), server)
+            place.control_address, tuple(listed), (ranks[other], other) < (ranks[server], server)
         )
         for other, listed in roles.items()
         if (place := topology.placement_of(switch.current.document, other)) is not None

@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import applications, expansion, model, release_labels, secret_references
+from coordinator.config import applications, expansion, model, release_labels, replica_sets, secret_references
 from coordinator.propagation import mirror, needs, revision_package
 from coordinator.propagation.child import object_verifier, prepared_body
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
@@ -95,8 +95,8 @@ class RevisionTracker:
         """Whether the server has no record of what it ran, and has yet to find out."""
         self.is_looking_up = False
         """Whether the server waits for `adopt`."""
-        self._whole: tuple[bytes, expansion.Expanded] | None = None
-        """The whole document of a revision that waits for replicas at other sites, encoded and expanded."""
+        self._whole: tuple[tuple[names.Digest, names.Digest], expansion.Expanded] | None = None
+        """The digests of a switch that waits for replicas at other sites, and the whole document for counting them."""
         self.content: mirror.Content = accepted.content
         """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
         the server runs.
@@ -538,7 +538,8 @@ class RevisionTracker:
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
-        switch = planning.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body))
+        read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own.site)
+        switch = planning.Switch(own, pointer, old, new, read_whole)
         if self.documents.has_several_applications:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
@@ -550,9 +551,14 @@ class RevisionTracker:
             stock=self._available_items(new),
         )
 
-    def _read_whole(self, body: bytes) -> expansion.Expanded:
-        if self._whole is None or self._whole[0] is not body:
-            self._whole = body, expansion.expand(model.decode(body), referring=False)
+    def _read_whole(self, digest: names.Digest, body: bytes, site: names.SiteName) -> expansion.Expanded:
+        digests = self.content.digest, digest
+        if self._whole is None or self._whole[0] != digests:
+            current, wanted = (
+                expansion.expand(model.decode(one), referring=False)
+                for one in (self._verifier.bodies.get(self.content.digest) or body, body)
+            )
+            self._whole = digests, replica_sets.without_added_replicas(current, wanted, site)
         return self.documents.restrict_to(self._whole[1], self.application)
 
     def _refusal(

@@ -113,6 +113,8 @@ class _SchedulingPass:
         self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
         self._guarded: dict[names.ServerId, set[str]] = {}
         """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
+        self._losing = set[names.ServerId]()
+        """The servers whose restart removes a replica; see `replica_sets.is_losing_replica`."""
         self._budget = restart_gate.DisruptionBudget()
         self.notes: dict[names.ServerId, str] = {}
 
@@ -139,21 +141,23 @@ class _SchedulingPass:
         for server, owed in self._owing.items():
             entry = self._view.targets[server]
             if self._due or entry.site in self._degraded:
-                stops = await _stopped_replicas(self._ctx, self._state, server, owed)
+                running = _revision_with_running_document(self._ctx, self._state, server)
+                current = await expanded_revision(self._ctx, self._state, running)
+                wanted = await expanded_revision(self._ctx, self._state, owed.revision)
+                stops = _stopped_replicas(self._ctx, self._state, entry.name, current, wanted)
+                if replica_sets.is_losing_replica(current, wanted, entry.name):
+                    self._losing.add(server)
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
-                self._guarded[server] = await self._relay_protected_sets(
-                    self._restarts[server], owed.revision
-                )
+                self._guarded[server] = self._relay_protected_sets(self._restarts[server], wanted)
         sets = {name for restart in self._restarts.values() for _, name in restart.stops}
         self._budget = replicas.restart_budget(self._ctx, sets, self._state.expanded, self._owing)
 
-    async def _relay_protected_sets(self, restart: restart_gate.Restart, revision: int) -> set[str]:
+    def _relay_protected_sets(self, restart: restart_gate.Restart, wanted: expansion.Expanded) -> set[str]:
         """Return the sets for which one replica suffices, and of which the site has another one. Queueing a server for
         these sets would only make it depend on its line.
         """
         if restart.site in self._unseen or (restart.conditions.keep, restart.conditions.keep_per) != (1, ""):
             return set()
-        wanted = await expanded_revision(self._ctx, self._state, revision)
         return {
             name
             for _, name in restart.stops
@@ -204,7 +208,7 @@ class _SchedulingPass:
 
     def queue(self) -> set[names.ServerId]:
         """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances, and
-        removed servers go last.
+        servers that are removed or lose a replica go last.
 
         A server that would wait for an offline replica is queued before its window opens. A server whose program
         postpones the restart goes to the end of the queue, once for each revision. Its turn passes to another server
@@ -225,7 +229,7 @@ class _SchedulingPass:
         def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
             name, is_last = self._view.targets[one].name, yielded.get(one) == self._owing[one].revision
             has_waited = one in waiting and self._reasons[one] is not _Reason.BUSY
-            return self._is_removed(one), has_waited, name in active, is_last, name
+            return self._is_removed(one) or one in self._losing, has_waited, name in active, is_last, name
 
         for server in sorted(self._due, key=position):
             restart, revision = self._restarts[server], self._owing[server].revision
@@ -313,13 +317,14 @@ def _revision_with_running_document(
     return max((number for number, one in state.records.items() if one.digest == ack.digest), default=0)
 
 
-async def _stopped_replicas(
-    ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, restart: pending.Restart
+def _stopped_replicas(
+    ctx: context.RequestContext,
+    state: mic_state.State,
+    name: names.ServerName,
+    current: expansion.Expanded,
+    wanted: expansion.Expanded,
 ) -> tuple[tuple[names.RoleName, str], ...]:
     """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
-    name = ctx.convergence.targets[server].name
-    current = await expanded_revision(ctx, state, _revision_with_running_document(ctx, state, server))
-    wanted = await expanded_revision(ctx, state, restart.revision)
     stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:
         is_own = applications.membership_predicate(current.document, state.document, ctx.applications)
