@@ -114,6 +114,8 @@ class Disturbance(msgspec.Struct, eq=False):
     server: str
     began_at: float
     ended_at: float = math.inf
+    error_s: float = 0.0
+    """For a `clock`, how far it is ahead."""
 
 
 class Freeze(msgspec.Struct, eq=False):

@@ -71,6 +71,7 @@ def set_clock(world, server, error, seconds):
     if not machine.clock_error_s:
         machine.clock_error_s = 60.0 * int(error)
         world.disturb("clock", world.servers[server], seconds, lambda: setattr(machine, "clock_error_s", 0.0))
+        world.records.disturbed(0, server=server, only={"clock"})[-1].error_s = machine.clock_error_s
 
 
 @registry.fault(server=registry.server, folder=("state", "ledger"))

@@ -36,6 +36,17 @@ def from_running(records, run):
     ] or records.accepted()
 
 
+def allows_closing_site(records, stopped, run):
+    """Return whether `--keep-per system` came with a change that a restart can start or undo. `run` is the next run."""
+    passed = [] if run is None else [(name, min(old, new)) for name, old, new in changed(run)]
+    authors = [
+        one
+        for one in records.accepted()
+        if any(lowest < one.number == value_in(one, stopped.role, name) for name, lowest in passed)
+    ]
+    return any(one.option("keep-per") == "system" for one in (*from_running(records, stopped), *authors))
+
+
 def asking(records, role, setting, old, new):
     """Return the requests that have asked for the new value after the old one."""
     later = since(records, role, setting, old)

@@ -164,7 +164,8 @@ def _is_exempt(records, stopped):
     if any(one.began_at <= now for one in faults):
         return records.excuse("P10: a fault can close a branch", stopped)
     since = changes.from_running(records.before(now), stopped)
-    if any(one.option("keep-per") == "system" for one in since):
+    successor = next((run for run in records.runs if run.previous is stopped), None)
+    if changes.allows_closing_site(records.before(now), stopped, successor):
         return records.excuse("P2: `--keep-per system`", stopped)
     if any(one.option("confirm") for one in since) and records.disturbed(now - DOWN_S, site=stopped.site):
         return records.excuse("P6: waits at most 60 seconds", stopped)

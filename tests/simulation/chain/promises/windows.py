@@ -18,6 +18,7 @@ OFFLINE_S = 15.0  # until a relay or the coordinator has noticed a fault
 GIVE_UP_S = 300
 CHECK_S = 2.0
 LOOKUP_S = 45.0  # for which a server without files asks for the revision of its site
+HEARTBEATS_PASS = frozenset({"clock", "maintenance", "replication", "handover"})
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
@@ -48,7 +49,7 @@ def check_start(records, run):
     if customers.was_locked_out(records, stopped):
         return
     if run.program == records.program and all(_must_keep(*question) for question in questions):
-        if _is_kept_per_system(records, stopped):
+        if changes.allows_closing_site(records, stopped, run):
             records.excuse("P2: `--keep-per system`", stopped)
         else:
             check_keep(records, stopped)
@@ -307,7 +308,29 @@ def is_open(records, request, window, stopped):
         earliest = request.at
         walls.append(stopped.stopped_wall)
     walls += [wall for at, wall in records.walls if at >= earliest]
-    return any(is_open_at(records, stopped.site, window, wall) for wall in walls)
+    if any(is_open_at(records, stopped.site, window, wall) for wall in walls):
+        return True
+    shown = (wall + error_s for error_s in _unnoticed_clock_errors(records, stopped) for wall in walls)
+    is_shown_open = any(is_open_at(records, stopped.site, window, wall) for wall in shown)
+    return is_shown_open and records.excuse("P2: cannot tell that a clock is wrong", stopped)
+
+
+def _unnoticed_clock_errors(records, stopped):
+    """Yield the error of the server's clock if the server may be unable to compare it with the coordinator's, and the
+    error of the coordinator's clock if the server has rebooted since that clock was right.
+    """
+    since = stopped.stopped_at - BEGUN_S
+    for clock in records.disturbed(since, only={"clock"}):
+        if clock.server == stopped.server:
+            silence = [
+                one
+                for site in (stopped.site, "hq")
+                for one in records.disturbed(since - OFFLINE_S, site=site, ignoring=HEARTBEATS_PASS)
+            ]
+            if silence:
+                yield clock.error_s
+        elif clock.site == "hq" and records.disturbed(clock.began_at, server=stopped.server, only={"power"}):
+            yield clock.error_s
 
 
 def is_open_at(records, site, window, wall):
@@ -377,10 +400,6 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
-
-
-def _is_kept_per_system(records, stopped):
-    return any(one.option("keep-per") == "system" for one in changes.from_running(records, stopped))
 
 
 def _replaces(request, earlier):
