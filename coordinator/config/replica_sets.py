@@ -124,7 +124,7 @@ def is_losing_replica(
     if not any(other for name in lost for other in others_at_site(wanted, server, name)):
         return False
     changing = {role for role, _ in changing_roles(current, wanted, server)}
-    has_instance = any(role.contest and role.name in changing for role in before)
+    has_instance = any(role.lease and role.name in changing for role in before)
     return not (has_instance or is_placement_changing(current, wanted, server, ()))
 
 

@@ -2,7 +2,7 @@
 The module is pure. `deferral` then waits for those conditions.
 """
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 
 import msgspec
 
@@ -170,13 +170,8 @@ def _with_turn_and_permit(
     whole = switch.document_for_counting(owed.keep_per)
     turns = replica_sets.restart_order(whole, owed.keep, owed.keep_per, restart_policy.promoted)
     turn = turns.get(server, 0)
-    ranks = {
-        one: (replica_sets.is_losing_replica(switch.current, wanted, one), turns.get(one, 0))
-        for one in (server, *others)
-    }
-    earlier = tuple(
-        sorted((one for one in others if ranks[one] < ranks[server]), key=lambda one: (ranks[one], one))
-    )
+    ranks = _rank_servers(switch, (server, *others), turns)
+    earlier = tuple(one for one, rank in ranks.items() if rank < ranks[server])
     rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
@@ -193,10 +188,8 @@ def _with_turn_and_permit(
         needs_clearance=needs_clearance,
         is_cleared=switch.own.server_id in (restart_policy.cleared or ()) and not is_cut_off,
     )
-    if (
-        not (relays or is_cut_off or planned.rotation)
-        or (permit := _permit_request(owed, switch, changing)) is None
-    ):
+    can_ask = relays or is_cut_off or planned.rotation
+    if not can_ask or (permit := _permit_request(owed, switch, changing)) is None:
         return planned
     # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
     is_uncertain = planned.is_cleared or (restart_policy.cleared is None and not is_cut_off)
@@ -218,6 +211,17 @@ def _with_turn_and_permit(
         peers=_peers(switch, replicas, ranks),
         is_cut_off=is_cut_off,
     )
+
+
+def _rank_servers(
+    switch: Switch, servers: Iterable[names.ServerName], turns: Mapping[names.ServerName, int]
+) -> dict[names.ServerName, _Rank]:
+    """Return the rank of each server, in the order of their restarts."""
+    ranks = (
+        ((replica_sets.is_losing_replica(switch.current, switch.wanted, one), turns.get(one, 0)), one)
+        for one in servers
+    )
+    return {one: rank for rank, one in sorted(ranks)}
 
 
 def _role_move_order(
