@@ -7,7 +7,7 @@ conflict.
 """
 
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
@@ -20,6 +20,7 @@ from nodeagent.supervision import role_errors
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message
+_UNUSED_ADDRESS = "127.255.255.254"  # only a program that listens on all addresses takes a port here
 
 
 RoleProblem = prepared_body.Problem
@@ -47,15 +48,23 @@ def find_problems(
     the currently accepted document.
     """
     running = () if now is None else now.by_server.get(server, ())
-    return role_problems(new.by_server.get(server, ()), running, catalogue)
+    entry = None if now is None else now.document.servers.get(server)
+    former = [address for some in (() if entry is None else entry.former.values()) for address in some]
+    return role_problems(new.by_server.get(server, ()), running, catalogue, former)
 
 
 def role_problems(
-    new: Iterable[expansion.PlacedRole], now: Iterable[expansion.PlacedRole], catalogue: role.Catalogue
+    new: Iterable[expansion.PlacedRole],
+    now: Iterable[expansion.PlacedRole],
+    catalogue: role.Catalogue,
+    former_addresses: Collection[str] = (),
 ) -> tuple[RoleProblem, ...]:
-    """Return the problems that the `new` roles would have if they replaced the roles `now`."""
+    """Return the problems that the `new` roles would have if they replaced the roles `now`, which may also
+    listen on the server's `former_addresses`.
+    """
     before = {item.name: item for item in now if item.running}
     ports_in_use = {place for item in before.values() for place in _endpoints(item, catalogue)}
+    ports_in_use |= {(address, port) for _, port in ports_in_use for address in former_addresses}
     result: list[RoleProblem] = []
     for placed in new:
         if placed.running and placed != before.get(placed.name):
@@ -89,12 +98,23 @@ def _problems_of_role(
         yield RoleProblem(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
-        if (placed.address, port) not in ports_in_use and (
-            reason := bind_problem(placed.address, port, for_program=placed.type == "process")
-        ) is not None:
+        if (reason := _port_problem(placed, port, ports_in_use)) is not None:
             yield RoleProblem(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
     for sentence in problems:
         yield RoleProblem(placed.name, "local", sentence[:SENTENCE])
+
+
+def _port_problem(placed: expansion.PlacedRole, port: int, ports_in_use: set[tuple[str, int]]) -> str | None:
+    """Return why a role cannot listen on a port, unless a running role holds that port. A program may listen on all
+    addresses, and then holds its port at a new address too.
+    """
+    if (placed.address, port) in ports_in_use:
+        return None
+    is_program = placed.type == "process"
+    reason = bind_problem(placed.address, port, for_program=is_program)
+    if reason is None or all(used != port for _, used in ports_in_use):
+        return reason
+    return None if bind_problem(_UNUSED_ADDRESS, port, for_program=is_program) == reason else reason
 
 
 def _endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:

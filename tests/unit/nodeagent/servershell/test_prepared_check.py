@@ -19,11 +19,13 @@ SERVER = names.ServerName("n1")
 CATALOGUE = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
 
 
-def document(address: str = "127.0.0.1", **roles: dict[str, Any]) -> expansion.Expanded:
+def document(
+    address: str = "127.0.0.1", former: tuple[str, ...] = (), **roles: dict[str, Any]
+) -> expansion.Expanded:
     plain = {
         "schema": model.SCHEMA,
         "general": {"master_domain": "acme"},
-        "servers": {"n1": {"interfaces": {"lan": address}}},
+        "servers": {"n1": {"interfaces": {"lan": address}, "former": {"lan": former} if former else {}}},
         "roles": roles,
         "sites": {"north": {"type": "communication"}},
         "structure": {"north": {"n1": list(roles)}},
@@ -83,6 +85,24 @@ def test_what_runs_now_is_never_held_against_what_comes(taken: int) -> None:
     assert found(document(heir=greeter(taken)), now) == [], "its port is given up by whoever has it"
     other = {"type": "greeter", "params": {"port": taken, "greeting": "other"}}
     assert found(document(web=other), now) == []
+
+
+@pytest.mark.parametrize(
+    ("holder_address", "former", "expected"),
+    [
+        ("127.0.0.2", ("127.0.0.2",), []),
+        ("", (), []),
+        ("127.0.0.2", (), [("web", "port")]),
+    ],
+)
+def test_a_port_at_a_new_address_is_taken_only_if_no_running_role_holds_it(
+    holder_address, former, expected
+) -> None:
+    with socket.socket() as holder:
+        holder.bind((holder_address, 0))
+        holder.listen(1)
+        web = greeter(holder.getsockname()[1])
+        assert found(document("127.0.0.2", web=web), document("127.0.0.1", former, web=web)) == expected
 
 
 def test_a_placeholder_is_known_only_where_it_runs() -> None:
