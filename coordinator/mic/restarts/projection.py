@@ -54,6 +54,10 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     is_installed: bool = True
     is_document_unknown: bool = False
     """Whether the history lacks the document that the server has reported, so that `runs` only stands in for it."""
+    failed_roles: tuple[names.RoleName, ...] | None = ()
+    """The roles that have failed and may fall back, or None if the server's ack does not list all of them."""
+    running_document: model.Document | None = None
+    """The document of the revision `runs`. The server takes its time zone from there if its site is removed."""
 
 
 class Timing(msgspec.Struct, frozen=True, gc=False):
@@ -255,7 +259,7 @@ class TargetInterpreter:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
         self._hold = objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold
-        self._timings: dict[tuple[names.SiteName, objects.RestartConditions, int, bool], Timing] = {}
+        self._timings: dict[tuple[names.SiteName, objects.RestartConditions, int, int, bool], Timing] = {}
 
     def revision(self, server: Server) -> int:
         """Return the revision that the server must run."""
@@ -285,7 +289,7 @@ class TargetInterpreter:
         """Return when the server switches to the revision `wanted`, which has this document."""
         if (owed := self.conditions(server, wanted)[0]) is None:
             return _IMMEDIATELY
-        key = server.site, owed, wanted, self._hold.halts(server.id)
+        key = server.site, owed, wanted, server.runs, self._hold.halts(server.id)
         if key not in self._timings:
             self._timings[key] = self.simulate_timing(server, owed, document)
         return self._timings[key]
@@ -298,7 +302,8 @@ class TargetInterpreter:
         owed = msgspec.structs.replace(
             owed, period=restarts.maintenance_window_text(owed, site, document, self._active)
         )
-        known = next((one for one in (document, self._active) if site in one.sites), self._former)
+        candidates = (document, server.running_document, self._active)
+        known = next((one for one in candidates if one is not None and site in one.sites), self._former)
         situation = restart_gate.situation(
             self.target.restart_policy, owed, server.id, (site,), known, self._wall
         )
@@ -387,7 +392,7 @@ class RestartPredictor:
             timing = self._after.timing(server, fix, self._revisions.document(revision))
             yield Restart(
                 server,
-                _mark_uncertain(programs),
+                _mark_uncertain(_with_fallbacks(programs, server)),
                 timing,
                 forecast.WAITING,
                 *self._after.conditions(server, fix),
@@ -506,15 +511,9 @@ class RestartPredictor:
         timing = target.timing(server, wanted, self._revisions.document(wanted))
         cause = forecast.CHANGE if is_own else forecast.WAITING
         is_changed = is_own and _changes_roles(programs)
+        programs = _with_fallbacks(programs, server)
         if server.is_document_unknown:
             programs = _mark_uncertain(programs)
-        elif server.fallbacks:
-            programs = tuple(
-                msgspec.structs.replace(one, certain=False)
-                if one.role in server.fallbacks and one.action != forecast.STOP
-                else one
-                for one in programs
-            )
         old, new = self._revisions.document(server.runs), self._revisions.document(wanted)
         site = topology.site_by_server(new).get(server.name)
         return Restart(
@@ -597,7 +596,7 @@ def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Resta
             timing = msgspec.structs.replace(timing, when=when, step=step.number)
             yield Restart(
                 server,
-                programs,
+                _with_fallbacks(programs, server),
                 timing,
                 cause,
                 *step.activation.conditions(current, wanted),
@@ -633,6 +632,22 @@ def _combine_programs(reported: Programs, expected: Programs, server: Server) ->
             program, certain=server.online or program.role in result
         )
     return tuple(result[name] for name in sorted(result))
+
+
+def _with_fallbacks(programs: Programs, server: Server) -> Programs:
+    """Account for the roles that do not run with the parameters of their server's revision. Any change makes such a
+    role try its failed parameters again, so a reload may need a restart.
+    """
+    failed = server.failed_roles
+    if not server.fallbacks and failed == ():
+        return programs
+    return tuple(
+        forecast.Program(one.role, forecast.RESTART, certain=False)
+        if (one.action in {forecast.RELOAD, forecast.RESTART} and one.role in server.fallbacks)
+        or (one.action == forecast.RELOAD and (failed is None or one.role in failed))
+        else one
+        for one in programs
+    )
 
 
 def _mark_uncertain(programs: Programs) -> Programs:

@@ -87,7 +87,10 @@ def _describe_timing(ctx: context.RequestContext, restart: pending.Restart, serv
         text += f" after the freeze (until {wording.format_time(until)})"
     if owed.period:
         text += f" {maintenance_windows.Window.parse(owed.period)}"
-        text += "" if situation.zone == rollout_settings.UTC else f" ({situation.zone})"
+        if ctx.convergence.targets[server].site not in ctx.state.document.sites:
+            text += " (in the time zone of the removed site)"
+        elif situation.zone != rollout_settings.UTC:
+            text += f" ({situation.zone})"
     elif not until:
         text += " without waiting for a window"
     if situation.is_halted:

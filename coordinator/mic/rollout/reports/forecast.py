@@ -13,6 +13,7 @@ from coordinator import limits, names
 from coordinator.apitypes import forecast
 from coordinator.config import expansion, maintenance_windows, model, rollout_settings, topology
 from coordinator.config.changes import application_changes, diff
+from coordinator.mic.artifacts import usage
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.request import rollout as history
@@ -150,6 +151,7 @@ async def _restarts(
 ) -> list[projection.Restart]:
     before, servers = ctx.state, list(_servers(ctx))
     await _load(ctx, after, servers, proposal, revisions)
+    servers = [msgspec.structs.replace(one, running_document=revisions.document(one.runs)) for one in servers]
     revisions = revisions.of_application("".join(ctx.applications), after.document)
     old, new = (_target_with_freezes(ctx, _target(state), state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
@@ -206,6 +208,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
     for server, entry in view.targets.items():
         facts, since = view.facts[server], pending.running_revision(ctx, server)
         if membership.is_enrolled(server):
+            report = facts.report
             yield projection.Server(
                 server,
                 entry.name,
@@ -215,10 +218,16 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 since,
                 view.is_waiting_for_window(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
-                () if facts.ack is None else tuple(one.role for one in facts.ack.roles if one.serves),
+                () if report is None else tuple(one.role for one in report.roles if one.serves),
                 health.has_ever_connected(ctx, server),
                 facts.ack is not None and bool(facts.ack.digest) and facts.ack.digest not in stored,
+                () if report is None else _failed_roles(report),
             )
+
+
+def _failed_roles(ack: messages.AckState) -> tuple[names.RoleName, ...] | None:
+    failed = tuple(one.role for one in ack.roles if one.outcome is not messages.Outcome.OK)
+    return None if usage.hides_failed_roles(ack) or len(failed) >= limits.ACK_ROLES else failed
 
 
 def _late_enrolling_servers(
