@@ -197,9 +197,7 @@ class Convergence:
     # --- reports ---------------------------------------------------------------------------------------------------
 
     def row(self, link: names.LinkId, row: messages.Row, now: float) -> None:
-        """Record the state of one server, which its site relay or the server itself has reported on the connection
-        `link`.
-        """
+        """Record a server's state, which its site relay or the server itself has reported on the connection `link`."""
         server, ack = row.server, row.ack
         facts = self.facts.get(server)
         if facts is None:
@@ -258,6 +256,8 @@ class Convergence:
             ):
                 others.append(messages.Row(server, True, ack))
                 continue
+            if not ready:
+                facts.keep_ack_before_shutdown(ack)
             facts.ack, facts.oldest, facts.heard, facts.remark, facts.refused = ack, version, True, "", ""
             facts.links[link] = ack.epoch
             if ready:

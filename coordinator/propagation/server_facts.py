@@ -85,7 +85,9 @@ class Facts:
     where a previous leader had saved it.
     """
     before_stop: messages.AckState | None = None
-    """The last ack that described the server's roles, if later acks for the same revision no longer do."""
+    """The last ack that described the server's roles, if later acks no longer do. That happens during a shutdown,
+    and for a few seconds after the server has accepted a revision.
+    """
 
     @property
     def report(self) -> messages.AckState | None:
@@ -98,9 +100,12 @@ class Facts:
         return before if _is_idle(ack) else ack
 
     def keep_ack_before_shutdown(self, ack: messages.AckState) -> None:
-        """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown."""
+        """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown or from the start of a change."""
         known = self.ack
-        if known is not None and known.version == ack.version and _is_idle(ack) and not _is_idle(known):
+        if known is None or not _has_idle_part(ack):
+            return
+        is_shutdown = known.version == ack.version and _is_idle(ack) and not _is_idle(known)
+        if is_shutdown or not _has_idle_part(known):
             self.before_stop = known
 
     def is_outdated_by(self, ack: messages.AckState) -> bool:
@@ -124,5 +129,9 @@ def is_downloading(facts: Facts) -> bool:
     return bool(facts.links) and facts.ack is not None and facts.ack.code in messages.FETCHING
 
 
-def _is_idle(ack: messages.AckState) -> bool:
+def _has_idle_part(ack: messages.AckState) -> bool:
+    return _is_idle(ack) or any(map(_is_idle, ack.applications))
+
+
+def _is_idle(ack: messages.AckState | messages.ApplicationAck) -> bool:
     return ack.level is messages.Level.ACCEPTED and ack.outcome is messages.Outcome.OK

@@ -2,7 +2,7 @@
 
 If a server's ack lists a role, the ack also reports that role's artifacts. A role that the ack omits normally runs
 the artifacts of the acknowledged revision. If the ack does not show that the role has reached that revision, the
-role's artifact version is reported as unknown.
+role's artifact version is reported as unknown, unless the role already ran the same artifacts before that revision.
 """
 
 import collections
@@ -122,7 +122,8 @@ async def _of_server(
     wanted = acked if is_ahead and record is not None else active.get(entry.name, {})
     if record is None and running.revision:
         acked = dict.fromkeys(wanted, (UNKNOWN,))
-    uses, document = list(_on_server(entry, facts, wanted, acked)), ctx.state.document
+    earlier = await _before_change(ctx, entry, facts)
+    uses, document = list(_on_server(entry, facts, wanted, acked, earlier)), ctx.state.document
     if not document.applications:
         return uses
     former = {} if record is None else ctx.component(_ReferenceCache).owners.get(record.digest, {})
@@ -135,6 +136,22 @@ async def _of_server(
         )
         for use in uses
     ]
+
+
+async def _before_change(
+    ctx: context.RequestContext, entry: convergence.TargetServer, facts: convergence.Facts
+) -> artifact_references.ByRole:
+    """Return what the roles of a connected server ran before the revision that the server has just accepted."""
+    ack, before = facts.ack, facts.before_stop
+    if not facts.links or ack is None or before is None or before.epoch.boot != ack.epoch.boot:
+        return {}
+    if ack.level is not messages.Level.ACCEPTED or ack.outcome is not messages.Outcome.OK:
+        return {}
+    if before.outcome is messages.Outcome.REFUSED or not is_stored(ctx, before.version, before):
+        return {}
+    acked = (await references_by_server(ctx, before.version.revision)).get(entry.name, {})
+    uses = _on_server(entry, dataclasses.replace(facts, ack=before), {}, acked, {})
+    return {use.role: use.runs for use in uses}
 
 
 def is_stored(ctx: context.RequestContext, running: names.Version, ack: messages.AckState | None) -> bool:
@@ -174,6 +191,7 @@ def _on_server(
     facts: convergence.Facts,
     wanted: artifact_references.ByRole,
     acked: artifact_references.ByRole,
+    earlier: artifact_references.ByRole,
 ) -> Iterator[RoleUsage]:
     ack = facts.report
     listed = {} if ack is None else {role.role: role for role in ack.roles}
@@ -186,7 +204,7 @@ def _on_server(
         report, expected = listed.get(role), wanted.get(role, ())
         if report is not None:
             runs = tuple(filter(None, map(artifact_references.parse, report.artifacts)))
-        elif ack is None or others_run:
+        elif ack is None or others_run or (role in earlier and earlier[role] == acked.get(role)):
             runs = acked.get(role, ())
         else:
             runs = (UNKNOWN,)

@@ -6,8 +6,9 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import views
-from coordinator.config import applications, expansion, selection, topology
+from coordinator.config import applications, expansion, model, selection, topology
 from coordinator.mic.request import context, health
+from coordinator.mic.restarts import pending
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application
 from coordinator.support import conditions
@@ -46,6 +47,28 @@ def _find_removal(running: expansion.Expanded, active: expansion.Expanded) -> _R
         if removed := {placed.identity for placed in roles if placed.running} - kept:
             identities[server] = frozenset(removed)
     return _Removal(running, identities) if identities else None
+
+
+async def hosts(ctx: context.RequestContext, application: str) -> dict[names.ServerId, model.Document]:
+    """Return the servers that last reported a revision with a removed role of an application, each with the document
+    of that revision.
+    """
+    result = {}
+    for server, entry in list(ctx.convergence.targets.items()):
+        revision = (
+            pending.running_revision(ctx, server, application) if server in ctx.convergence.facts else 0
+        )
+        removal = None if revision == ctx.state.version.revision else await _load_removal(ctx, revision)
+        if removal is None or entry.name not in removal.identities:
+            continue
+        running = removal.running.document
+        if any(
+            placed.identity in removal.identities[entry.name]
+            and applications.owner(running, ctx.state.document, placed) == application
+            for placed in removal.running.by_server[entry.name]
+        ):
+            result[server] = running
+    return result
 
 
 async def rows(

@@ -25,6 +25,7 @@ from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout.planning import team_limits
 from coordinator.mic.rollout.reports import release_views, running_versions
+from coordinator.mic.views import removed_roles
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, measurements
@@ -47,7 +48,7 @@ async def overview(
     result = []
     for name in wanted:
         uses = [use for use in await usage.role_usages(ctx) if use.application == name]
-        own = _ApplicationObserver(ctx, name, await release_views.limit_to_application(ctx, releases, name))
+        own = await _observe(ctx, name, releases)
         sites = tuple(
             [
                 msgspec.structs.replace(
@@ -75,7 +76,7 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
     releases = await release_views.all_unfinished_releases(ctx)
     revisions, sites = dict[str, float](), list[tuple[Mapping[str, str], float]]()
     for name in listed:
-        own = _ApplicationObserver(ctx, name, await release_views.limit_to_application(ctx, releases, name))
+        own = await _observe(ctx, name, releases)
         revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
         sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
     return (
@@ -92,10 +93,16 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
 
 
 class _ApplicationObserver:
-    """Observes one application."""
+    """Observes one application. `former_hosts` is the result of `removed_roles.hosts`."""
 
-    def __init__(self, ctx: context.RequestContext, name: str, releases: Sequence[stages.Release]) -> None:
-        self._ctx, self._name = ctx, name
+    def __init__(
+        self,
+        ctx: context.RequestContext,
+        name: str,
+        releases: Sequence[stages.Release],
+        former_hosts: Mapping[names.ServerId, model.Document],
+    ) -> None:
+        self._ctx, self._name, self._former_hosts = ctx, name, former_hosts
         self.releases = tuple(releases)
         entries = tracks.history_of_applications(ctx.state, (name,))
         self._changes = [one.version for one in entries if not one.keeps_versions or one is entries[-1]]
@@ -111,7 +118,7 @@ class _ApplicationObserver:
         """For each site that `sites` has described, the stored revisions that its servers have reported."""
 
     def sites(self) -> tuple[api.Site, ...]:
-        """Describe the sites that have a role of the application, or that one of its releases concerns."""
+        """Describe the sites that have or still run a role of the application, or that one of its releases concerns."""
         hosts, targets = (
             _servers(self._ctx.state.document).get(self._name, ()),
             self._ctx.convergence.targets,
@@ -119,7 +126,9 @@ class _ApplicationObserver:
         found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         for server, entry in targets.items():
-            (found if entry.name in hosts else others)[entry.site].append(server)
+            (found if entry.name in hosts or server in self._former_hosts else others)[entry.site].append(
+                server
+            )
         for sites in (one.sites for one in self.releases):
             found |= {
                 site: others[site]
@@ -199,16 +208,24 @@ class _ApplicationObserver:
             yield "stage", 0.0
         facts = self._ctx.convergence.facts
         yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
+        documents = (view.state.document, *filter(None, map(self._former_hosts.get, servers)))
+        zone = rollout_settings.timezone(
+            next((one for one in documents if site in one.sites), documents[0]), site
+        )
         for restart in restarts:
             if until := restart_status.frozen_until(view, restart.conditions, site):
                 yield "freeze", until
             if period := restart.conditions.period:
-                window, zone = (
-                    maintenance_windows.Window.parse(period),
-                    rollout_settings.timezone(view.state.document, site),
-                )
+                window = maintenance_windows.Window.parse(period)
                 if not window.is_open(wall, zone):
                     yield "window", window.next_opening(wall, zone).timestamp()
+
+
+async def _observe(
+    ctx: context.RequestContext, application: str, releases: Sequence[stages.Release]
+) -> _ApplicationObserver:
+    own = await release_views.limit_to_application(ctx, releases, application)
+    return _ApplicationObserver(ctx, application, own, await removed_roles.hosts(ctx, application))
 
 
 async def _version(ctx: context.RequestContext, application: str, revision: int) -> api.Version:
