@@ -9,6 +9,7 @@ import collections
 import itertools
 import json
 import math
+import re
 
 import msgspec
 
@@ -20,6 +21,7 @@ ARRIVAL_S = 20.0  # from a command to the last stop that a server had decided be
 CAUSE_S = 100.0  # the longest lease, and the time to stop
 PROMPT_S = 120.0  # the turns of five replicas
 EARLY_S = 1.0
+REPORT_S = 1.0  # until the coordinator knows that a program has failed
 WITH_FORECAST = (
     ("apply",),
     ("rollback",),
@@ -111,6 +113,29 @@ def _may_revert(records, request):
     )
 
 
+def last_addition(records, role, server):
+    """Return the time of the last command that has added a role to a server, or 0. A forecast omits a new server."""
+    added = re.compile(rf"server {server} added|servers added: .*\b{server}\b")
+    return max(
+        (
+            one.at
+            for one in records.accepted()
+            if _lists(one, role, server, "start") or added.search(one.output)
+        ),
+        default=0.0,
+    )
+
+
+def _lists(request, role, server, action):
+    groups = request.forecast["restarts"] if request.forecast else ()
+    return any(
+        (one["server"], program["role"], program["action"]) == (server, role, action)
+        for group in groups
+        for one in group["servers"]
+        for program in one["programs"]
+    )
+
+
 def _programs(request):
     servers = (server for group in request.forecast["restarts"] for server in group["servers"])
     return [program for server in servers for program in server["programs"]]
@@ -132,7 +157,11 @@ def _check_announced(records, entries, unseen, run):
         timely.stops += 1
     elif reverted := next((entry for entry in reversed(own) if _is_reverted(records, entry, run)), None):
         reverted.is_reverted = not _is_cut_off(records, reverted, run)
-    elif _is_reverted_start(records, run) or _follows_unseen_change(records, own, unseen, run):
+    elif (
+        _is_reverted_start(records, run)
+        or _follows_unseen_change(records, own, unseen, run)
+        or _has_fallen_back_since_reload(records, run)
+    ):
         return
     elif not valid and refreshes.explains(records, run):
         records.excuse("P8: a server that is upgraded later")
@@ -144,6 +173,19 @@ def _check_announced(records, entries, unseen, run):
         raise BrokenPromiseError(
             "P8", f"{run} was stopped at {run.stopped_at:.2f}, which no forecast has announced"
         )
+
+
+def _has_fallen_back_since_reload(records, run):
+    """Return whether a failure that a forecast could not know has turned the forecast's reload into a restart."""
+    return _has_fallen_back(records, run) and any(
+        _lists(one, run.role, run.server, "reload")
+        and (
+            one.at < run.started_at + REPORT_S
+            or records.disturbed(run.started_at, site=run.site, only={"line", "cut"})
+        )
+        for one in records.before(run.stopped_at).accepted()
+        if one.at > run.previous.started_at - ARRIVAL_S
+    )
 
 
 def _is_cut_off(records, entry, run):

@@ -4,6 +4,7 @@ faults has none.
 
 import math
 
+from tests.simulation.chain.promises import forecasts
 from tests.simulation.chain.records import BrokenPromiseError
 
 NOTICE_S = 20.0  # each hop notices silence within about five seconds, and a new leader waits as long
@@ -11,6 +12,7 @@ CRASH_LOOP_S = 30.0  # a program that exits at once has crashed five times by th
 STABLE_S = 60.0 + NOTICE_S  # a crash loop ends when the program has run for a minute
 UNSTABLE_S = 600.0 + NOTICE_S  # and slower crashes are forgotten after ten minutes
 SLOW_START_S = 45.0 + NOTICE_S  # 30 s more than twice the longest start of a shop
+RECONNECT_S = 30.0  # the longest pause between two attempts to connect
 RESTARTED_S = 3.0  # until the report of a restarted program has reached the coordinator
 _SHOP_FAULTS = frozenset({"hang", "slow crashes"})
 
@@ -54,15 +56,26 @@ def _down(records, status, rows, now):
         if records.disturbed(now - CRASH_LOOP_S, site=site, ignoring={"maintenance", "clock"}):
             continue  # the server's reports may be late, and its programs may have just started
         for role in {run.role for run in runs if run.program == "shop"}:
-            recent = [run for run in runs if run.role == role and run.ended_at > now - CRASH_LOOP_S - 5]
+            since = max(now - CRASH_LOOP_S - 5, forecasts.last_addition(records, role, server))
+            recent = [run for run in runs if run.role == role and run.ended_at > since]
             is_broken = all(run.settings["version"] in records.broken_versions for run in recent)
             if is_broken and len(recent) > 5 and recent[-1].stopped_at > now and role in row["roles"]:
                 yield site, server, role, f"{role} keeps crashing"
     for group in status["groups"]:
         site = group["group"].removeprefix("db-")
         active = [run for run in records.runs if run.site == site and run.is_active]
-        if group["site"] and active and all(run.ended_at < now - NOTICE_S for run in active):
+        is_down = group["site"] and active and all(run.ended_at < now - NOTICE_S for run in active)
+        if is_down and not _has_just_reconnected(records, group, rows, active[-1], now):
             yield site, active[-1].server, group["group"], f"{group['group']} has no active instance"
+
+
+def _has_just_reconnected(records, group, rows, run, now):
+    """Return whether a group is still shown as `unknown`, because the server of its last active instance has only just returned."""
+    is_online = any(row["server"] == run.server and row["presence"] == "online" for row in rows)
+    faults = records.disturbed(now - RECONNECT_S - NOTICE_S)
+    has_fault_ended = any(one.site in {run.site, "hq"} and one.ended_at <= now for one in faults)
+    is_pending = group["state"] == "unknown" and is_online and has_fault_ended
+    return is_pending and records.excuse("P4: counted from the reconnection", run)
 
 
 def _is_observed(records, rows, run, since):
