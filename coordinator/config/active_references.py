@@ -38,12 +38,11 @@ def referenced_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) 
 
 
 def referenced_identities(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
-    """Return the identities of the sets that a program refers to, and of the stateful programs that it refers to,
-    because those may belong to a set in another revision.
+    """Return the identities of the sets and of the programs that a program refers to. Any program may belong to a set
+    in another revision.
     """
-    targets = (one for _reference, one in _referenced_programs(expanded, placed))
-    stateful = {one.identity for one in targets if one.params.get("stateful") or "standby" in one.params}
-    return referenced_sets(expanded, placed) | stateful
+    programs = {one.identity for _reference, one in _referenced_programs(expanded, placed)}
+    return referenced_sets(expanded, placed) | programs
 
 
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:

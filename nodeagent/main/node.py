@@ -77,7 +77,7 @@ class Node:
         memory = disk.DirectoryDisk(given.node_directory)
         self._marks = ready_marks.ReadyMarkWriter(pathlib.Path(given.node_directory))
         self._referring = anyio.Event()
-        """An event that is set while any role of this worker process refers to a program with standbys."""
+        """An event that is set while any role of this worker process refers to a program, which may have standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
         self._host = host.Host(
             catalogue,

@@ -91,7 +91,9 @@ def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
 
 
 def test_only_servers_with_such_programs_are_notified() -> None:
-    assert active_references.by_server(expansion.expand(document())) == {"c1": {"group:cache", "redis1"}}
+    assert active_references.by_server(expansion.expand(document())) == {
+        "c1": {"group:cache", "redis1", "web1"}
+    }
 
 
 def test_a_server_stores_the_notice_and_uses_the_document_if_that_is_damaged(

@@ -33,9 +33,9 @@ def polls_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def alone() -> model.Document:
-    """As `document`, but app1 refers to no program with standbys."""
+    """As `document`, but app1 refers to no program."""
     plain: dict[str, Any] = builders.written(document())
-    plain["roles"]["app1"]["params"]["command"] = ["app", "{address:web1}"]
+    plain["roles"]["app1"]["params"]["command"] = ["app"]
     return builders.document(**plain)
 
 
