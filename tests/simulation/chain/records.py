@@ -123,6 +123,9 @@ class Freeze(msgspec.Struct, eq=False):
     """Empty for the whole system."""
     began_at: float
     ended_at: float = math.inf
+    is_backed_up: bool = False
+    lost_at: float = math.inf
+    """When the head office was first restored from a backup that lacks the freeze."""
 
 
 class Steering(msgspec.Struct, eq=False):

@@ -18,6 +18,8 @@ def back_up(world):
     archive = f"hq-{len(world.notes.setdefault('backups', []))}.tcb"
     if world.tiercast("backup", "create", "-o", archive, *FROM_STDIN, **PASSPHRASE).status == 0:
         world.notes["backups"].append(archive)
+        for freeze in world.records.freezes:
+            freeze.is_backed_up = freeze.lost_at > KERNEL.now
 
 
 @registry.action(
@@ -35,6 +37,8 @@ def restore(world, place, listen, mishap, decision):
     old, archive = world.servers["hq1"], world.notes["backups"][-1]
     old.scrap()
     world.disturb("wipe", old)
+    for freeze in (one for one in world.records.freezes if not one.is_backed_up):
+        freeze.lost_at = min(freeze.lost_at, KERNEL.now)
     has_returned = world.disturb("power", old, 1000)
     new = world.add_machine("hq1", "hq", old.machine.addresses[0])
     public_addresses.connect(world, new, is_elsewhere=place == "elsewhere")

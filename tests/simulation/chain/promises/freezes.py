@@ -32,6 +32,8 @@ def _holds(records, freeze, request, run, moment):
     """A freeze holds every later change, and an earlier one that waits for its window once the server knows of it."""
     if windows.cannot_ask_its_site(records, run, moment) or windows.follows_password(records, run):
         return False
+    if freeze.lost_at < min(moment, _known_at(records, freeze, run.site)):
+        return not records.excuse("P11: a freeze that is newer than the backup")
     if request.at >= freeze.began_at:
         return True
     if not windows.window_of(request, run.site):
