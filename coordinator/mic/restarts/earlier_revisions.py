@@ -19,20 +19,31 @@ _Need = tuple[int, names.SiteName]
 def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objects.EarlierRevision, ...]:
     """Return `Target.earlier_revisions` for a state of the whole system."""
     needs = set(_for_returns(ctx, state))
+    canaries_run: dict[int, set[int]] = {}
     for view, own in _applications_with_fixes_or_rotations(ctx, state):
-        needs.update(_for_fixes(view, own), _for_missed_rotations(view, own))
+        found = {*_for_fixes(view, own), *_for_missed_rotations(view, own)}
+        needs.update(found, _for_deadlines(view, own))
+        for revision in {revision for revision, _ in found}:
+            passed = urgent_fixes.passed_revisions(state, view.applications, revision)
+            canaries_run.setdefault(revision, set()).update(passed)
     outdated = urgent_fixes.outdated_sites(ctx) if needs else ()
     sites: dict[int, list[names.SiteName]] = {}
     for revision, site in sorted(needs):
         if revision in state.records and site not in outdated:
             sites.setdefault(revision, []).append(site)
-    records = (state.records[revision] for revision in sites)
-    return tuple(
-        objects.EarlierRevision(
-            objects.RevisionPointer(one.revision, one.digest, one.size_bytes), tuple(sites[one.revision])
-        )
-        for one in records
-    )
+    result = []
+    for revision, listed in sites.items():
+        result.append(objects.EarlierRevision(_pointer(state, revision), tuple(listed)))
+        if runs := tuple(sorted(canaries_run.get(revision, ()))):
+            result.append(
+                objects.EarlierRevision(_pointer(state, revision + 1), tuple(listed), revision, runs)
+            )
+    return tuple(result)
+
+
+def _pointer(state: mic_state.State, revision: int) -> objects.RevisionPointer:
+    record = state.records[revision]
+    return objects.RevisionPointer(record.revision, record.digest, record.size_bytes)
 
 
 def _applications_with_fixes_or_rotations(
@@ -61,6 +72,30 @@ def _for_fixes(ctx: context.RequestContext, state: mic_state.State) -> Iterator[
         owes_rotation = any(entry.name in one.servers and one.change.revision > fix for one in rotations)
         if not (owes_rotation and restart_status.frozen_until(ctx, objects.RestartConditions(), entry.site)):
             yield fix, entry.site
+
+
+def _for_deadlines(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
+    """Yield the undos that servers owe before later changes. A server that still runs the undone revision starts the undo
+    alone if the deadline of a confirmation passes.
+    """
+    changes = pending.changes_of(ctx, state)
+    undoing = set[str]().union(
+        *(one.servers for one in changes if one.change.conditions.kind == restarts.REVERT)
+    )
+    for server, entry in ctx.convergence.targets.items() if undoing else ():
+        if (
+            entry.name not in undoing
+            or (runs := pending.running_revision(ctx, server)) not in ctx.state.records
+        ):
+            continue
+        own = [
+            one.change
+            for one in changes
+            if entry.name in one.servers
+            and restarts.applies_to_switch(one.change, runs, state.version.revision)
+        ]
+        if restarts.undo_prefix_length(own):
+            yield restarts.undo_revision(own) or history.previous_revision(ctx, runs), entry.site
 
 
 def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:

@@ -332,8 +332,15 @@ def postponed_fix(
     changes: Sequence[objects.PendingChange],
 ) -> int:
     """Return the revision of the urgent fix that would wait for the later of a server's `changes`, or 0."""
-    holds = (tracks.held_by_other_track(ctx), (target.restart_policy or objects.RestartPolicy("")).hold)
-    fix = restarts.postponed_fix(changes, is_halted=any(hold.halts(server) for hold in holds))
+    restart_policy, site = (
+        target.restart_policy or objects.RestartPolicy(""),
+        ctx.convergence.targets[server].site,
+    )
+    fix = restarts.postponed_fix(
+        changes,
+        is_halted=tracks.held_by_other_track(ctx).halts(server) or restart_policy.hold.halts(server),
+        is_frozen=bool(restarts.frozen_until(restart_policy, objects.RestartConditions(), site)),
+    )
     # After a recovery, a server owes all changes, although it may be past the fix.
     return fix if fix > (last_version(ctx, server) or names.NO_VERSION).revision else 0
 
@@ -437,6 +444,8 @@ def _split_at_window_decision(
     split = max(deciding, default=0)
     may_wait = split and not restarts.overrides_halt(changes[split - 1].conditions)
     fixed = restarts.urgent_prefix_length(changes[: split - 1]) if may_wait else 0
+    fixed = fixed or restarts.undo_prefix_length(changes)  # a freeze would delay only the later changes
+    split = max(split, fixed)
     for part, members in enumerate((changes[:fixed], changes[fixed:split], changes[split:])):
         if (conditions := restarts.combine_conditions(change.conditions for change in members)) is not None:
             yield part, members[-1].revision, conditions

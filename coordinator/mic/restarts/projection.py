@@ -366,12 +366,19 @@ class RestartPredictor:
     def restarts(self, server: Server) -> Iterator[Restart]:
         """Yield a server's restarts. An urgent fix that the server owes does not wait for a later window or stage."""
         found = list(self._switches(server))
-        fix = self._owed_fix(server) if any(one.timing.delays_fix for one in found) else 0
+        delayed = [one for one in found if one.timing.when == forecast.FREEZE]
+        if not (fix := self._undo_before_freeze(server) if delayed else 0):
+            delayed = [one for one in found if one.timing.delays_fix]
+            fix = self._owed_fix(server) if delayed else 0
         carrying = [one for one in found if fix in one.waiting_revisions]
-        if carrying and all(one.timing.delays_fix for one in carrying):
+        if carrying and all(one in delayed for one in carrying):
             yield from self._start_of_fix(server, fix, carrying[0])
         for one in found:
-            yield self._without_fix(one, fix) if one in carrying and one.timing.delays_fix else one
+            yield self._without_fix(one, fix) if one in carrying and one in delayed else one
+
+    def _undo_before_freeze(self, server: Server) -> int:
+        changes = self._after.changes(server, self._after.revision(server))
+        return 0 if server.site in self._sites_without_fix else restarts.undo_revision(changes)
 
     def _owed_fix(self, server: Server) -> int:
         """Return the newest urgent revision that a server owes both before and after the change, or 0."""

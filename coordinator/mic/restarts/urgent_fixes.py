@@ -7,13 +7,16 @@ Components of 0.6.0 and before cannot read that. Their sites are offered the fix
 offers a revision to its canaries, unless a staged rollout, a prepared revision or a confirmation uses those fields.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import features, limits, names
 from coordinator.apitypes import problems
 from coordinator.mic.request import context, tracks
+from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, restart_status
+from coordinator.mic.state import records as state_records
 from coordinator.mic.state import state as mic_state
+from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
 
 PROBLEM = "urgent_fix"
@@ -41,6 +44,41 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
         if fix and not _has_same_document(state, runs, fix):
             result[server] = fix
     return result
+
+
+def passed_revisions(state: mic_state.State, applications: Collection[str], revision: int) -> list[int]:
+    """If a revision has passed a staged release that is still in force, return the staged revisions from before it. The
+    release has continued with the next revision, which a server that runs one of them must start instead.
+
+    `state` is that of the whole system.
+    """
+    entries = state.rollouts.values()
+    releases = [
+        (one.first_version.revision, one.version.revision)
+        for latest in state.tracks.values()
+        if (one := latest.staged)
+        and (not (applications and one.applications) or {*applications} & {*one.applications})
+    ]
+    releases += (
+        (one.first_revision, one.version.revision)
+        for one in entries
+        if one.first_revision
+        and tracks.affects_applications(one, applications)
+        and not _is_undone(state, one)
+    )
+    first = min((first for first, last in releases if first < revision < last), default=revision)
+    active = {one.version.revision for one in entries if one.state != convergence.RolloutState.ABORTED}
+    return [one for one in range(first, revision) if one not in active and revision + 1 in state.records]
+
+
+def _is_undone(state: mic_state.State, entry: state_records.Rollout) -> bool:
+    """Return whether a release was aborted or reverted. The outcome `failed` alone may also mean that it has stayed."""
+    if entry.overtaken != convergence.RolloutState.FAILED:
+        return not {entry.state, entry.overtaken}.isdisjoint(
+            (history.REVERTED, convergence.RolloutState.ABORTED)
+        )
+    assert state.content.target is not None
+    return restarts.has_undo(state.content.target.content, entry.version.revision)
 
 
 def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
@@ -82,7 +120,7 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
     postponed = postponed_servers(ctx, state)
     outdated = outdated_sites(ctx) if postponed else ()
     due = {
-        server: revision
+        server: _with_staged_release(ctx, server, revision)
         for server, revision in postponed.items()
         if revision in state.records
         and view.targets[server].site in outdated
@@ -94,6 +132,13 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
     revision = current if current in due.values() else max(due.values(), default=0)
     servers = sorted(server for server in due if due[server] == revision)
     return revision, frozenset(servers[: limits.EARLY_SERVERS])
+
+
+def _with_staged_release(ctx: context.RequestContext, server: names.ServerId, fix: int) -> int:
+    is_canary = pending.running_revision(ctx, server) in passed_revisions(
+        ctx.root.state, ctx.applications, fix
+    )
+    return fix + 1 if is_canary else fix
 
 
 def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:

@@ -321,8 +321,8 @@ async def _join_running_rollout(
 
 async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
     """Return whether a change replaces an active, unconfirmed revision, but would leave that revision in force without
-    its deadline: on the servers that wait for their stage or window, or as the revision to which a revert returns.
-    Raises `ConflictError` if that revision belongs to a migration, whose undo takes several steps itself.
+    its deadline: on the servers that wait for their stage, window or turn, or as the revision to which a revert
+    returns. Raises `ConflictError` if that revision belongs to a migration, whose undo takes several steps itself.
     """
     record, policy, prepares = proposal.running, proposal.policy, proposal.request.prepare_only
     if record is None or not record.awaits_confirmation or proposal.is_unchanged or not proposal.ends_rollout:
@@ -342,7 +342,10 @@ async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.
         return False
     if policy.confirm_s or prepares:
         return True
-    if policy.is_plain and not (policy.skip_frozen or proposal.migration_steps):
+    may_wait = policy.keep or (
+        not policy.forced and conditions.postponing_servers(ctx, proposal.plan.difference)
+    )
+    if policy.is_plain and not (may_wait or policy.skip_frozen or proposal.migration_steps):
         return False
     return await _drops_unconfirmed_values(ctx, proposal)
 

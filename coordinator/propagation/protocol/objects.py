@@ -223,6 +223,10 @@ class EarlierRevision(msgspec.Struct, frozen=True, array_like=True):
 
     pointer: RevisionPointer
     sites: tuple[names.SiteName, ...]
+    instead_of: int = 0
+    """If this is a staged revision, the revision that has passed its release and therefore lacks it."""
+    canaries_run: tuple[int, ...] = ()
+    """The earlier revisions of that release. Only a server that runs one of them starts this revision."""
 
 
 class Return(msgspec.Struct, frozen=True, array_like=True):

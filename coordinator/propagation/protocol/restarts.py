@@ -133,10 +133,31 @@ def urgent_prefix_length(changes: Sequence[objects.PendingChange]) -> int:
     return max((count for count, owed in enumerate(combined, 1) if overrides_halt(owed)), default=0)
 
 
-def postponed_fix(changes: Sequence[objects.PendingChange], *, is_halted: bool) -> int:
+def has_undo(target: objects.Target, revision: int) -> bool:
+    """Return whether some server owes an abort or a revert that has withdrawn or followed a revision."""
+    changes = (target.restart_policy and target.restart_policy.pending) or ()
+    return any(one.conditions.kind == REVERT and one.revision >= revision for one in changes)
+
+
+def undo_prefix_length(changes: Sequence[objects.PendingChange]) -> int:
+    """Return how many of a server's first changes are aborts or reverts, or 0 if no other change follows them."""
+    return next((count for count, one in enumerate(changes) if one.conditions.kind != REVERT), 0)
+
+
+def undo_revision(changes: Sequence[objects.PendingChange]) -> int:
+    """Return the revision of an abort or a revert that a server owes before other changes, or 0."""
+    count = undo_prefix_length(changes)
+    return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
+
+
+def postponed_fix(
+    changes: Sequence[objects.PendingChange], *, is_halted: bool, is_frozen: bool = False
+) -> int:
     """Return the newest of a server's pending changes that is urgent, but would wait for the window or the halted
-    rollout of a later one. Return 0 if there is none.
+    rollout of a later one. Return 0 if there is none. Only an undo passes a freeze.
     """
+    if is_frozen and (undo := undo_revision(changes)):
+        return undo
     owed = combine_conditions(change.conditions for change in changes)
     if owed is None or overrides_halt(owed) or not (owed.period or is_halted):
         return 0

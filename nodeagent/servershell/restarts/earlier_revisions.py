@@ -6,6 +6,7 @@ While the newest revision waits for its window, a server runs an earlier one in 
 - It owes an urgent fix.
 - It has missed the rotation of a secret that its site already uses.
 
+In the last two cases, a canary runs the staged revision that has the same change, so that it keeps its release.
 The choice needs neither the coordinator nor a connection.
 """
 
@@ -49,9 +50,18 @@ class EarlierRevisionChoice:
         the documents on either side of the switch.
         """
         by_number = {pointer.revision: pointer for pointer in stored}
-        if pointer := by_number.get(switch.revision_to_return_to(own.name) or switch.postponed_fix(own)):
+        if pointer := by_number.get(
+            switch.revision_to_return_to(own.name) or switch.with_staged_release(switch.postponed_fix(own))
+        ):
             return pointer
-        between = [one for one in stored if switch.runs.revision < one.revision < switch.desired.revision]
+        between = [
+            one.pointer
+            for one in switch.target.earlier_revisions
+            if own.site in one.sites
+            and one.pointer in stored
+            and not one.instead_of
+            and switch.runs.revision < one.pointer.revision < switch.desired.revision
+        ]
         self._depends_on_partners = bool(between)
         current, newest = map(excerpt, digests)
         if not (between and self._reports and current and newest):
@@ -61,5 +71,5 @@ class EarlierRevisionChoice:
             document = excerpt(pointer.digest)
             missed = None if document is None else rotation.for_switch(current, document, own.name)
             if missed is not None and rotation.is_version_in_use(missed, self._reports, later_pins):
-                return pointer
+                return by_number.get(switch.with_staged_release(pointer.revision))
         return None

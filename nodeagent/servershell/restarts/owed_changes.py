@@ -45,11 +45,12 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         if unconfirmed is not None and self.timer.expired and wanted < runs:
             return None if self.timer.restarted else restarts.overdue_conditions(unconfirmed)
         since = runs.revision if runs.generation == wanted.generation else 0
-        return (
-            None
-            if restart_policy is None
-            else restarts.conditions(restart_policy, servers, server, since, wanted.revision)
-        )
+        if restart_policy is None:
+            return None
+        owed = restarts.conditions(restart_policy, servers, server, since, wanted.revision)
+        if owed is not None and owed.kind == restarts.REVERT and self.timer.overdue_return(runs):
+            return msgspec.structs.replace(owed, forced=True, overdue=True)
+        return owed
 
     def _returns(self, server: names.ServerName) -> list[objects.Return]:
         if not self.target.returns or self.runs.generation != self.target.generation:
@@ -74,7 +75,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         return 0
 
     def postponed_fix(self, own: objects.Admission) -> int:
-        """Return the revision of an urgent fix that would wait for the rest of the switch, or 0."""
+        """Return the revision of an urgent fix or an undo that would wait for the rest of the switch, or 0."""
         if (restart_policy := self.target.restart_policy) is None or not restart_policy.pending:
             return 0
         since = self.runs.revision if self.runs.generation == self.desired.generation else 0
@@ -87,15 +88,36 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             site_reader.server_names(self.active_body),
             own.name,
         )
-        fix = restarts.postponed_fix(changes, is_halted=restart_policy.hold.halts(own.server_id))
+        if (previous := self.timer.overdue_return(self.runs)) and restarts.undo_prefix_length(changes):
+            return restarts.undo_revision(changes) or previous
+        fix = restarts.postponed_fix(
+            changes,
+            is_halted=restart_policy.hold.halts(own.server_id),
+            is_frozen=bool(restarts.frozen_until(restart_policy, objects.RestartConditions(), own.site)),
+        )
         return fix if fix > self.runs.revision else 0  # after a recovery, a server may be past the fix
 
     def for_next_start(self, own: objects.Admission, version: names.Version) -> "RevisionSwitch":
         """Return the switch whose conditions apply if the server starts `version` first. Only an urgent fix has
         conditions of its own.
         """
-        is_fix = version != self.desired and self.postponed_fix(own) == version.revision
-        return msgspec.structs.replace(self, desired=version) if is_fix else self
+        fix = 0 if version == self.desired else self.postponed_fix(own)
+        if not fix or self.with_staged_release(fix) != version.revision:
+            return self
+        target = self.target
+        if target.restart_policy is not None and self.timer.overdue_return(self.runs):
+            # The coordinator has queued the later change, and does not know of this deadline.
+            unqueued = msgspec.structs.replace(target.restart_policy, queued=())
+            target = msgspec.structs.replace(target, window=unqueued)
+        return msgspec.structs.replace(self, target=target, desired=names.Version(version.generation, fix))
+
+    def with_staged_release(self, revision: int) -> int:
+        """Return the earlier revision that the server starts for `revision`, so that a canary keeps its release."""
+        if self.runs.generation == self.target.generation:
+            for one in self.target.earlier_revisions:
+                if one.instead_of == revision and self.runs.revision in one.canaries_run:
+                    return one.pointer.revision
+        return revision
 
     def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.RestartConditions | None:
         """Return the conditions of a rotation, for a server that has joined its site since the rotation was applied."""

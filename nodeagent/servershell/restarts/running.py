@@ -544,7 +544,7 @@ class RevisionTracker:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
-            target.restart_policy or objects.RestartPolicy(""),
+            move.target.restart_policy or objects.RestartPolicy(""),
             msgspec.structs.replace(owed, period=period),
             switch,
             is_cut_off=self.is_cut_off,

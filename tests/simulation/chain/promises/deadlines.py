@@ -6,6 +6,7 @@ from tests.simulation.chain.promises import changes
 from tests.simulation.chain.records import BrokenPromiseError
 
 LATE_S = 25.0  # to stop the program, and for a server that has just come back to start
+KEEP_S = 60.0
 
 
 def check(records, now):
@@ -17,7 +18,11 @@ def check(records, now):
         is_disturbed = records.disturbed(
             now - LATE_S, server=run.server, ignoring={"cut", "maintenance", "clock"}
         )
-        if age_s > int(timeout.removesuffix("s")) + LATE_S:
+        late_s = age_s - int(timeout.removesuffix("s")) - LATE_S
+        if late_s > 0:
+            if late_s <= KEEP_S and _awaits_failed_replica(records, request, run):
+                records.excuse("P6: waits at most 60 seconds", run)
+                continue
             if is_disturbed and records.excuse("P6: stopped or paused at the deadline"):
                 continue
             if _awaits_handover(records, request, run, now) and records.excuse(
@@ -27,6 +32,14 @@ def check(records, now):
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
             )
+
+
+def _awaits_failed_replica(records, request, run):
+    """Return whether `keep` is in force, and another replica has failed since this one started the change."""
+    takes_turns = any("in turn" in one.output for one in records.accepted() if one.number >= request.number)
+    others = (one for one in records.runs if one.program == run.program and one.role != run.role)
+    has_failed = any(one.ended_at > run.started_at and changes.has_failed(records, one) for one in others)
+    return takes_turns and has_failed and not changes.has_failed(records, run)
 
 
 def _awaits_handover(records, request, run, now):
