@@ -35,7 +35,7 @@ def polls_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
 def alone() -> model.Document:
     """As `document`, but app1 refers to no program."""
     plain: dict[str, Any] = builders.written(document())
-    plain["roles"]["app1"]["params"]["command"] = ["app"]
+    plain["roles"]["app1"]["params"]["command"] = ["app", "10.2.0.99"]
     return builders.document(**plain)
 
 
