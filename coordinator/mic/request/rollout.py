@@ -158,7 +158,12 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
     if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
         return str(convergence.RolloutState.CONVERGED)
     is_interrupted = rollout.overtaken == convergence.RolloutState.RUNNING
-    return str(rollout.state if is_interrupted else rollout.overtaken or rollout.state)
+    return str(rollout.state if is_interrupted else recorded_outcome(rollout))
+
+
+def recorded_outcome(rollout: state_records.Rollout) -> str:
+    """Return the outcome that a history entry has recorded, or else its last stored state."""
+    return rollout.overtaken or rollout.state
 
 
 def _of_revision(ctx: context.RequestContext, revision: int) -> state_records.Rollout | None:
@@ -201,7 +206,7 @@ def _intermediate_revisions(ctx: context.RequestContext) -> range:
 
 def _was_superseded_while_waiting(rollout: state_records.Rollout | None) -> bool:
     """Return whether a revision had no fault, but was superseded while some servers waited for their time to start it."""
-    if rollout is None or (rollout.overtaken or rollout.state) != convergence.RolloutState.RUNNING:
+    if rollout is None or recorded_outcome(rollout) != convergence.RolloutState.RUNNING:
         return False
     # An older release, or a backup from before the next revision, has only recorded `keep`, which a window implies.
     return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled

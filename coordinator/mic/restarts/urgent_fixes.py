@@ -73,10 +73,9 @@ def passed_revisions(state: mic_state.State, applications: Collection[str], revi
 
 def _is_undone(state: mic_state.State, entry: state_records.Rollout) -> bool:
     """Return whether a release was aborted or reverted. The outcome `failed` alone may also mean that it has stayed."""
-    if entry.overtaken != convergence.RolloutState.FAILED:
-        return not {entry.state, entry.overtaken}.isdisjoint(
-            (history.REVERTED, convergence.RolloutState.ABORTED)
-        )
+    outcomes = {entry.state, history.recorded_outcome(entry)}
+    if convergence.RolloutState.FAILED not in outcomes:
+        return not outcomes.isdisjoint((history.REVERTED, convergence.RolloutState.ABORTED))
     assert state.content.target is not None
     return restarts.has_undo(state.content.target.content, entry.version.revision)
 
