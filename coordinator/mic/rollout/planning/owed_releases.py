@@ -203,12 +203,14 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
 async def is_overwritten_untried(
     ctx: context.RequestContext, record: Record, wanted: expansion.Expanded
 ) -> bool:
-    """Return whether a document overwrites a value of an active release that no server has started."""
+    """Return whether a document overwrites a value of a release that is still in the active document, and that no
+    server has started.
+    """
     scope = await scopes.of_revision(ctx, record.own_revision) if record.activated and record.steps else None
     if scope is None:
         return False
     started = started_servers(ctx.convergence, record)
-    return any(map(started.isdisjoint, scope.servers_of_overwritten_values(wanted)))
+    return any(map(started.isdisjoint, scope.servers_of_overwritten_values(ctx.state.expanded, wanted)))
 
 
 def started_servers(view: convergence.Convergence, record: Record) -> frozenset[names.ServerName]:

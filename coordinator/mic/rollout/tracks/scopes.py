@@ -82,11 +82,14 @@ class Scope:
         return not any(_keeps_server(active, item) for item in self._changed_servers.values())
 
     def servers_of_overwritten_values(
-        self, active: expansion.Expanded
+        self, old: expansion.Expanded, new: expansion.Expanded
     ) -> Iterator[frozenset[names.ServerName]]:
-        """For each value of the revision that no role has in a later document, yield the servers that were to get it."""
+        """For each value of the revision that a role has in the document `old` and no role has in `new`, yield the
+        servers that were to get it.
+        """
         for value, changes in self._role_changes_by_value.items():
-            if not any(_has_value(active, change, value) for change in changes):
+            had, has = (any(_has_value(one, change, value) for change in changes) for one in (old, new))
+            if had and not has:
                 yield frozenset(
                     location.server for one in changes for location in (one.old, one.new) if location
                 )
