@@ -4,7 +4,7 @@ import re
 
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import observing
-from tests.simulation.chain.promises import applications, changes, releases
+from tests.simulation.chain.promises import applications, changes, releases, rollbacks
 from tests.simulation.chain.records import BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
 
@@ -91,15 +91,17 @@ def rollback(world):
 
 
 def roll_back(world, words):
-    """P3: if nothing has failed, a rollback undoes the active revision and no earlier one."""
-    *older, before, last = [None, *world.records.accepted()]
-    is_clear = _has_plain_history(world) and observing.is_active(world, last.document)
+    """P3: if nothing has failed, a rollback undoes the active revision and no earlier one that a server could run."""
+    requests = world.records.accepted()
+    expected = rollbacks.expected_target(world.records) if _has_plain_history(world) else None
+    is_clear = expected is not None and observing.is_active(world, requests[-1].document)
     result = world.request("rollback", words)
-    if is_clear and result.status == 0 and not observing.is_active(world, before.document):
-        for one in (one for one in older[1:] if observing.is_active(world, one.document)):
+    if is_clear and result.status == 0:
+        active = (one for one in reversed(requests[:-1]) if observing.is_active(world, one.document))
+        if (found := next(active, expected)).number < expected.number:
             raise BrokenPromiseError(
                 "P3",
-                f"the rollback went back to change {one.number}, although change {before.number} has not failed",
+                f"the rollback went back to change {found.number}, although change {expected.number} has not failed",
             )
     return result
 
@@ -113,21 +115,9 @@ def _has_plain_history(world):
     are_applies = all(one.is_certain and one.words[0] == "apply" and one.kind == "apply" for one in later)
     have_steps = any(one.option("stages") or one.option("by") for one in later)
     have_steps = have_steps or any(map(changes.is_migration, later))
-    has_rested = later[-1].at - later[-2].at >= observing.REST_S and not _was_in_turns(
-        world.records, *later[-2:]
-    )
     is_undone = any(map(changes.can_undo, later))
     is_same = later[-1].document == later[-2].document or "only the source text differs" in later[-1].output
-    return are_applies and has_rested and not (have_steps or is_undone or is_same)
-
-
-def _was_in_turns(records, request, following):
-    """Return whether a change was replaced between its restarts. It has then neither run everywhere nor only waited."""
-    since = max(request.at, following.at - 2 * observing.REST_S)
-    has_begun = any(since <= run.stopped_at <= following.at for run in records.runs)
-    ready = [(run.role, run.settings) for run in records.runs if run.ready_at < following.at - 1]
-    wanted = [(role, one[0]) for role, one in request.programs.items() if not role.startswith("report")]
-    return has_begun and any(one not in ready for one in wanted)
+    return are_applies and not (have_steps or is_undone or is_same)
 
 
 @registry.action(weight=3, part=registry.UNDO, when=registry.has_open_rollout)
