@@ -76,9 +76,24 @@ def _may_have_changed(records, run):
     later = requests[first:]
     if any(one.programs.get(run.role) != later[0].programs[run.role] for one in later):
         return True
+    if _has_passed_release(records, run, later[0]):
+        return True
     differs = any(one.programs.get(run.role) != later[0].programs[run.role] for one in requests)
     is_staged = any(later[0].option(name) for name in ("stages", "by"))
     return differs and any(changes.can_undo(one) or (is_staged and one.kind == "restore") for one in later)
+
+
+def _has_passed_release(records, run, request):
+    """Return whether a request has passed a staged release that its own document lacks, and that is still to come."""
+    if request.is_certain and "continues, and includes this change" not in request.output:
+        return False
+    started = {one.settings.get("version") for one in records.runs if one.role == run.role}
+    earlier = (one for one in records.accepted() if one.number < request.number)
+    return any(
+        changes.value_in(one, run.role, "version") == one.number > run.settings["version"]
+        for one in earlier
+        if one.number not in started
+    )
 
 
 def _runs_request(run, request):
