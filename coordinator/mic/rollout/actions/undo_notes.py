@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from coordinator.apitypes import forecast
+from coordinator.config import applications as config_applications
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state import records
@@ -114,10 +115,12 @@ def add_rollback_note(
     later, subject = _active_revisions_after(ctx, restored), ""
     if application:
         entries = tracks.history_of_applications(ctx.state, (application,))
+        has_placement = application == config_applications.DEFAULT  # its section has the sites and servers
         own = {
             one.version.revision
             for one in entries
-            if (len(one.applications) == 1 or not one.keeps_versions) and not _repeats_revision(ctx, one)
+            if (has_placement or len(one.applications) == 1 or not one.keeps_versions)
+            and not _repeats_revision(ctx, one)
         }
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
     predicted = _without_undone_revisions(ctx, predicted, set(later))

@@ -29,7 +29,7 @@ def assign(records, request):
         request.parts = {team: (seen[team], request.programs) for team in PROGRAMS}
         return
     concerned = [one for one in PROGRAMS if _concerns(_restricted(records, one), request, one, seen[one])]
-    if _may_change_port(records, request):
+    if _may_change_port(records, request) or _may_restore_placement(records, request):
         concerned = list(PROGRAMS)
     for team in concerned or PROGRAMS:  # the options of an unchanged document apply to whatever waits
         _include(request, team)
@@ -45,6 +45,24 @@ def _may_change_port(records, request):
     return (
         ports[-1] != ports[-2] or any(map(_may_undo, requests[first_change:-1])) or changes.can_undo(request)
     )
+
+
+def _may_restore_placement(records, request):
+    """Return whether a request may move, add or remove signs. The section that `rollback --app default` restores is
+    everything outside the applications, which includes the branches and their roles.
+    """
+    if (request.kind, request.option("app")) != ("rollback", "default"):
+        return False
+    return any(_sign_placement(one) != _sign_placement(request) for one in records.accepted())
+
+
+def _sign_placement(request):
+    wanted, names = request.document, naming.current(request.document)
+    return {
+        role: (wanted["roles"][role], server, wanted["servers"][server], names.get(role), names.get(site))
+        for role, (site, server) in document.places(wanted).items()
+        if wanted["roles"][role].get("like") == "sign"
+    }
 
 
 def _include(request, team):
