@@ -8,7 +8,7 @@ from coordinator import errors, names
 from coordinator.apitypes import forecast as forecast_types
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency, tracks
-from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes
+from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes, undo_plans
 from coordinator.mic.rollout.planning import (
     guards,
     observation,
@@ -250,6 +250,10 @@ async def _steer_current(
         )
     if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
         record = rollout_record.with_state(record, State.RUNNING)
+        if await undo_plans.alters_other_applications(ctx, record):
+            if request.application:
+                raise _joint_release_error(record, request)
+            ctx = tracks.context_for_track(ctx, tracks.JOINT, record.applications)
     is_blocked = ctx.state.latest_rollout.in_progress is None and windows.short_of_replicas(ctx)
     if request.action == "skip" and (request.server or is_blocked):
         await _exempt_from_keep(ctx, caller, request.server)

@@ -18,7 +18,7 @@ from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, rotations
-from coordinator.mic.rollout.actions import transaction, undo_notes
+from coordinator.mic.rollout.actions import transaction, undo_notes, undo_plans
 from coordinator.mic.rollout.planning import (
     conditions,
     faults,
@@ -32,7 +32,7 @@ from coordinator.mic.rollout.planning import (
     withdrawn_changes,
 )
 from coordinator.mic.rollout.rules import policy as policies
-from coordinator.mic.rollout.tracks import composition, overtaking, renumbering, request, write_back
+from coordinator.mic.rollout.tracks import composition, overtaking, renumbering, request
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import convergence
@@ -484,16 +484,11 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, ABORTED)
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
-        if not record.previous.revision:
-            raise errors.RefusedError(
-                "the rollout cannot be aborted, because the recovery has lost the revision before it",
-                hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
-            )
-        document = await overtaking.document_undoing_rollout(ctx, record)
-        document = await _with_usable_address(ctx, document) if unconfirmed is None else document
-        change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
+        document, change_plan = await undo_plans.plan_undo(
+            ctx, record, is_unconfirmed=unconfirmed is not None
+        )
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
-            freezes.check(ctx, change_plan, document.document)
+            await undo_plans.check_freezes(ctx, document, change_plan)
         if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
@@ -557,7 +552,7 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
         txn.save(await revert(txn, msgspec.structs.replace(record, owing=()), reason, outcome))
         return
     change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
-    freezes.check(ctx, change_plan, document.document)
+    await undo_plans.check_freezes(ctx, document, change_plan)
     if change_plan.refusals:
         raise request.RuleViolationError(change_plan.refusals)
     txn.record_outcome(record, outcome)
@@ -568,14 +563,6 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     txn.save(
         await overtake_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged)
     )
-
-
-async def _with_usable_address(
-    ctx: context.RequestContext, wanted: document_source.Prepared
-) -> document_source.Prepared:
-    """Keep the coordinator's address if its machine lacks the one in `wanted`, as it does after a restore elsewhere."""
-    usable = plan.with_usable_address(ctx, wanted.document)
-    return wanted if usable is wanted.document else await document_source.prepare_generated(ctx, usable, ())
 
 
 def _reversed_migration_record(
@@ -604,7 +591,7 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
-    if ctx.track or write_back.other_tracks_staged_rollouts(ctx):  # a migration concerns the whole system
+    if not undo_plans.can_migrate(ctx):
         raise request.RuleViolationError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:

@@ -4,12 +4,12 @@ A server takes a revision immediately if none of its roles changes, and then owe
 the withdrawn change again, which it has never started.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from coordinator import names
 from coordinator.config import applications, expansion, topology
 from coordinator.mic.config import plan
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import state as mic_state
@@ -38,16 +38,36 @@ async def undone_conditions(
         if conditions is None or not conditions.period or first not in ctx.state.records:
             continue
         if first not in documents:
-            document = await ctx.document(history.previous_revision(ctx, first))
-            documents[first] = (
-                None
-                if document is None
-                else await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
-            )
+            documents[first] = await _expanded_revision(ctx, history.previous_revision(ctx, first))
         before = documents[first]
         if before and _own_nodes(ctx, before, server) == _own_nodes(ctx, ctx.state.expanded, server):
             result[server] = conditions
     return result
+
+
+async def servers_running_document(
+    ctx: context.RequestContext, wanted: expansion.Expanded, servers: Collection[names.ServerName]
+) -> set[names.ServerName]:
+    """Return those of the `servers` whose last reported revision gives them the same roles as the document `wanted`."""
+    result, documents = set(), dict[int, expansion.Expanded | None]()
+    for server, entry in ctx.convergence.targets.items():
+        if entry.name not in servers:
+            continue
+        for own in tracks.each_application(ctx):
+            if (revision := pending.running_revision(own, server)) not in documents:
+                documents[revision] = await _expanded_revision(ctx, revision)
+            running = documents[revision]
+            if not running or _own_nodes(own, running, entry.name) != _own_nodes(own, wanted, entry.name):
+                break
+        else:
+            result.add(entry.name)
+    return result
+
+
+async def _expanded_revision(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
+    if (document := await ctx.document(revision)) is None:
+        return None
+    return await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
 
 
 def _own_nodes(

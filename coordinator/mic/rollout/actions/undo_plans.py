@@ -1,0 +1,69 @@
+"""Works out the document with which an abort or an automatic revert undoes an active revision, and checks that document
+against the change rules and the freezes. Nothing is stored here.
+"""
+
+import msgspec
+
+from coordinator import errors
+from coordinator.config import expansion
+from coordinator.config.changes import application_changes, transition
+from coordinator.mic.config import document_source, plan
+from coordinator.mic.holds import freezes
+from coordinator.mic.request import context
+from coordinator.mic.rollout.planning import withdrawn_changes
+from coordinator.mic.rollout.tracks import overtaking, write_back
+from coordinator.mic.state.rollout_record import Record
+
+
+async def plan_undo(
+    ctx: context.RequestContext, record: Record, *, is_unconfirmed: bool = False
+) -> tuple[document_source.Prepared, transition.Plan]:
+    """Return the document that undoes an activated rollout, and its plan. Raises `RefusedError` if there is no such
+    document. The servers revert an unconfirmed revision themselves, so its earlier document is not adapted.
+    """
+    if not (restored := record.previous.revision):
+        raise errors.RefusedError(
+            "the rollout cannot be aborted, because the recovery has lost the revision before it",
+            hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
+        )
+    document = await overtaking.document_undoing_rollout(ctx, record)
+    if not is_unconfirmed:
+        if (usable := plan.with_usable_address(ctx, document.document)) is not document.document:
+            document = await document_source.prepare_generated(ctx, usable, ())
+        if not can_migrate(ctx):
+            document = await plan.run_in_thread_if_large(
+                document, overtaking.with_former_site_names, ctx, document
+            )
+    return document, await plan.plan(ctx, document, restored=restored)
+
+
+def can_migrate(ctx: context.RequestContext) -> bool:
+    """Return whether the track of `ctx` can start a migration, which concerns the whole system."""
+    return not (ctx.track or write_back.other_tracks_staged_rollouts(ctx))
+
+
+async def alters_other_applications(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether the undo of a rollout alters a role that does not belong to the application of the track."""
+    if not ctx.track or record.applications == (ctx.track,):
+        return False
+    document, undo = await plan_undo(ctx, record)
+    own = application_changes.restrict_difference(
+        undo.difference, ctx.applications, ctx.state.document, document.document
+    )
+    return len(own.roles) < len(undo.difference.roles)
+
+
+async def check_freezes(
+    ctx: context.RequestContext, document: document_source.Prepared, undo: transition.Plan
+) -> None:
+    """Raise `RefusedError` if a freeze forbids the undo of a release whose rollout has ended. The undo does not affect a
+    frozen server that has never started the release.
+    """
+    frozen, roles = freezes.frozen_sites(ctx), undo.difference.roles
+    places = {one.role: [place for place in (one.old, one.new) if place] for one in roles} if frozen else {}
+    if servers := {place.server for own in places.values() for place in own if place.site in frozen}:
+        expanded = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
+        idle = await withdrawn_changes.servers_running_document(ctx, expanded, servers)
+        roles = tuple(one for one in roles if not idle.issuperset(place.server for place in places[one.role]))
+        undo = msgspec.structs.replace(undo, difference=msgspec.structs.replace(undo.difference, roles=roles))
+    freezes.check(ctx, undo, document.document)
