@@ -217,6 +217,7 @@ class _Outcome:
             one.document for _, proposal in releases for one in (proposal.document, proposal.staged) if one
         ]
         self._expanded = [expansion.expand(one) for one in self._documents]
+        self._activated = [expansion.expand(proposal.document.document) for _, proposal in releases]
 
     def replaces_value(self, call: Call) -> bool:
         """Return whether the releases give a call another value, which makes them a joint release themselves."""
@@ -251,8 +252,17 @@ class _Outcome:
 
     def separates(self, call: Call) -> bool:
         """Return whether the two sides of a call will wait for different windows."""
-        (first, own_text), (second, other_text) = map(self.window_of, call.sides)
+        (first, own_text), (second, other_text) = (self._window_of_switch(call, one) for one in call.sides)
         return first != second and own_text != other_text
+
+    def _window_of_switch(self, call: Call, side: _Side) -> tuple[str, str]:
+        """Return the window in which a side gets the value of a call. An urgent change brings the value along immediately,
+        even if the side then waits for the window of a staged release that the change has passed.
+        """
+        is_taken_along = self.hurries(side) and any(
+            call.value_in(one) == call.value for one in self._activated
+        )
+        return ("", "") if is_taken_along else self.window_of(side)
 
 
 def check(
@@ -264,8 +274,9 @@ def check(
     """Reject a change whose releases, taken together, would start the two sides of a waiting or a `held` call at
     different times.
     """
-    if any(proposal.migration_steps for _, proposal in releases):
-        return  # every application starts a step before the next one begins
+    migrations = [proposal for _, proposal in releases if proposal.migration_steps]
+    if any(conditions.opens_all_windows(one.policy) for one in migrations):
+        return  # the first step ends the waits of all applications
     outcome = _Outcome(ctx, releases)
     for call in calls:
         if not outcome.replaces_value(call) and outcome.separates(call):
@@ -274,8 +285,8 @@ def check(
                 "start the waiting change first with `tiercast rollout resume --now`, "
                 f"or leave the windows as they are and pass --window '{_common_window(call)}'",
             )
-    if any(proposal.request.kind in policy.UNDOS for _, proposal in releases):
-        return  # a hold delays an undo instead
+    if migrations or any(proposal.request.kind in policy.UNDOS for _, proposal in releases):
+        return  # a hold delays a migration or an undo instead
     # A team cannot end the hold, so its urgent change waits on the held servers and goes ahead on the others.
     is_team = any(proposal.caller.team is not None for _, proposal in releases)
     for one in (one for one in held if not outcome.replaces_value(one.call)):
