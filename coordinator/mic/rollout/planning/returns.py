@@ -6,7 +6,7 @@ run it. `Target.returns` lists these servers with the revision that they ran, to
 Invariant: an entry lasts until the change is confirmed or aborted, or until its servers have left the reverted change.
 """
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -15,12 +15,14 @@ from coordinator.config import expansion
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, urgent_fixes
-from coordinator.mic.rollout.planning import restart_queue
+from coordinator.mic.rollout.planning import application_calls, restart_queue
 from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import objects, restarts
 
 _Entry = tuple[int, pending.PendingChange]
+_Waiter = tuple[str, names.ServerName]
+"""An application on a server."""
 
 
 async def after_commit(
@@ -71,19 +73,46 @@ def _servers_to_return(
 async def _waiting_for_withdrawn_releases(
     ctx: context.RequestContext, after: mic_state.State
 ) -> AsyncIterator[pending.PendingChange]:
-    """Yield the servers that wait for a window to start a value which the unconfirmed revision of `after` replaces."""
+    """Yield the servers that wait for a window to start a value which the unconfirmed revision of `after` replaces, and
+    those that wait to switch to a new address or port together with them.
+    """
     if not pending.has_pending_restarts(ctx):
         return
     document = after.expanded
     if after.prepared is not None:
         document = await restart_queue.expanded_revision(ctx, after, after.prepared.record.revision)
+    groups, returning = [], set[_Waiter]()
     for name in tracks.application_names(ctx.state) or ("",):
         view = tracks.context_for_application(ctx, name)
         for runs, waiting in sorted(_waiting_for_windows(view).items()):
+            groups.append((name, runs, waiting))
             withdrawn = await _servers_of_withdrawn_values(view, runs, document)
-            conditions = {server: one for server, one in waiting.items() if server in withdrawn}
-            for owed in pending.group_by_conditions(runs, conditions, name):
-                yield owed
+            returning.update((name, server) for server in withdrawn.intersection(waiting))
+    revisions = {(name, server): runs for name, runs, waiting in groups for server in waiting}
+    returning = await _with_other_sides_of_calls(ctx, returning, revisions)
+    for name, runs, waiting in groups:
+        conditions = {server: one for server, one in waiting.items() if (name, server) in returning}
+        for owed in pending.group_by_conditions(runs, conditions, name):
+            yield owed
+
+
+async def _with_other_sides_of_calls(
+    ctx: context.RequestContext, returning: set[_Waiter], revisions: Mapping[_Waiter, int]
+) -> set[_Waiter]:
+    """Add the applications that wait for a new address or port together with a `returning` one. `revisions` holds the
+    revision to which each waiting application would return.
+    """
+    partners: dict[_Waiter, set[_Waiter]] = {}
+    for call in application_calls.in_state(ctx, ctx.state) if returning else ():
+        sides = {(side.application, side.name) for side in call.sides}
+        if all(side in revisions for side in sides):
+            values = [await application_calls.value_in_revision(call, revisions[side]) for side in sides]
+            for side in sides if {None, call.value}.isdisjoint(values) else ():
+                partners.setdefault(side, set()).update(sides)
+    result, added = set(returning), returning
+    while added := {other for side in added for other in partners.get(side, ())} - result:
+        result |= added
+    return result
 
 
 def _waiting_for_windows(
