@@ -123,6 +123,8 @@ def _changes_after_activation(
     if ctx.track == tracks.JOINT:  # a joint change passes the staged rollout of a single application
         own_tracks = (ctx.root.state.application_rollouts.get(name) for name in ctx.applications)
         staged = next((one.staged.version.revision for one in own_tracks if one and one.staged), staged)
+    elif (joint := ctx.root.state.latest_rollout.staged) is not None:  # an undo passes a joint one
+        staged = staged or joint.version.revision
     in_flight = (
         index for index, owed in enumerate(listed) if owed.change.revision in {change.revision, staged}
     )
