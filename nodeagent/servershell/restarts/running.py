@@ -248,8 +248,12 @@ class RevisionTracker:
         self._verifier.in_use = frozenset({self.content.digest})
         return timer_starts
 
-    def due_revision(self, own: objects.Admission | None, now: float) -> mirror.Content | None:
-        """Return the revision that may start now, or None. This is the first half of `choose`."""
+    def due_revision(
+        self, own: objects.Admission | None, now: float, *, follows_call: bool = False
+    ) -> mirror.Content | None:
+        """Return the revision that may start now, or None. This is the first half of `choose`. With `follows_call`, no
+        window applies, because the other side of a call has switched; see `calls`.
+        """
         accepted, self.refused = self._verifier.content, None
         wanted, current = self.desired_content(own), self.content
         if self._must_look_up(own, wanted):
@@ -261,7 +265,7 @@ class RevisionTracker:
             self.deferral.set_schedule(None, now)
         if self.data_guard.is_reminder_due(now):
             self.deferral.set_schedule(None, now)
-        self._plan(own, wanted, now)
+        self._plan(own, wanted, now, follows_call=follows_call)
         is_due = self.deferral.schedule is None or self.deferral.is_due
         if is_due and not self.lacks_to_revert and not self._awaits_document(own):
             return wanted if self.data_guard.allows_switch(own, current, wanted, now) else None
@@ -276,7 +280,9 @@ class RevisionTracker:
             )
         return None
 
-    def _plan(self, own: objects.Admission | None, wanted: mirror.Content, now: float) -> None:
+    def _plan(
+        self, own: objects.Admission | None, wanted: mirror.Content, now: float, *, follows_call: bool
+    ) -> None:
         """Pass the conditions of the `wanted` revision to `deferral`. A change to another application gives the waiting
         change a new revision number, but must not make its wait start again.
         """
@@ -290,7 +296,7 @@ class RevisionTracker:
         is_renumbered = is_divided and waiting is not None and before == self._change
         if is_renumbered and waiting and self.opened == (wanted.version.generation, waiting.revision):
             self.opened = wanted.version.generation, wanted.version.revision
-        schedule = None if self.lacks_to_revert else self._schedule(own, wanted)
+        schedule = None if self.lacks_to_revert else self._schedule(own, wanted, follows_call=follows_call)
         if is_renumbered and schedule is not None:
             self.deferral.renumber(schedule)
         self.deferral.set_schedule(schedule, now)
@@ -497,7 +503,9 @@ class RevisionTracker:
         is_early = effective.is_reached_by_staged_rollout(self.view(target.content), self._server, own.site)
         return is_early and prepared is not None and prepared.digest not in self._verifier.bodies
 
-    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> planning.Schedule | None:
+    def _schedule(
+        self, own: objects.Admission | None, wanted: mirror.Content, *, follows_call: bool
+    ) -> planning.Schedule | None:
         """Return when the `wanted` revision may start, or None if the revision may start now."""
         if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
@@ -527,6 +535,8 @@ class RevisionTracker:
             self._is_upgrade_staged = self._upgrades(active, new)
         if not self.affects(old, new, own.name):
             return None
+        # An urgent fix, whose document may still be in transit, starts first and may bring the value of the call.
+        follows_call = follows_call and not move.postponed_fix(own)
         move = move.for_next_start(own, wanted.version)
         owed = move.conditions(own.name) or move.conditions_of_partners(
             rotation.for_switch(old, new, own.name)
@@ -545,7 +555,7 @@ class RevisionTracker:
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
             move.target.restart_policy or objects.RestartPolicy(""),
-            msgspec.structs.replace(owed, period=period),
+            msgspec.structs.replace(owed, period="" if follows_call else period),
             switch,
             is_cut_off=self.is_cut_off,
             stock=self._available_items(new),

@@ -18,7 +18,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.failover import departures, records
 from coordinator.propagation.protocol import by_application, effective, objects
-from nodeagent.servershell.restarts import conflicts, running, site_documents
+from nodeagent.servershell.restarts import calls, conflicts, running, site_documents
 
 
 class RevisionTrackers:
@@ -125,12 +125,19 @@ class RevisionTrackers:
         return timer_starts
 
     def _start_due_revisions(self, own: objects.Admission | None, now: float) -> bool:
-        """Return whether an application has started an earlier revision, so that its next revision begins to wait."""
+        """Return whether the revisions must be chosen again. That is the case if an application has started an earlier
+        revision, so that its next revision begins to wait, or if it has switched one side of a call.
+        """
         self._sync_trackers_with_target(own)
         before = {one: one.content.version for one in self.by_name.values()}
         for one in before:
             one.earlier.has_older_workers = self.has_older_workers
-        due = {name: wanted for name, one in self.by_name.items() if (wanted := one.due_revision(own, now))}
+        followers = self._following_applications(own)
+        due = {
+            name: wanted
+            for name, one in self.by_name.items()
+            if (wanted := one.due_revision(own, now, follows_call=name in followers))
+        }
         reasons = self._conflicts(due, own)
         if renewing := [
             name
@@ -147,7 +154,24 @@ class RevisionTrackers:
             )  # a switch may have ended the difference that kept a role with its application
         target = self._verifier.content.target
         earlier = () if target is None else effective.earlier_revisions(target.content)
-        return any(one.content.runs in earlier and one.content.version != ran for one, ran in before.items())
+        switched = [one for one, ran in before.items() if one.content.version != ran]
+        return bool(switched) and (
+            any(one.content.runs in earlier for one in switched)
+            or self._following_applications(own) != followers
+        )
+
+    def _following_applications(self, own: objects.Admission | None) -> set[str]:
+        """Return the applications that must follow the other side of a call."""
+        if own is None or len(set(self.digests.values())) == 1:
+            return set()
+        positions = {}
+        for name, one in self.by_name.items():
+            current = one.application_excerpt(one.content.digest, own)
+            desired = one.application_excerpt(one.desired_content(own).digest, own)
+            if current is not None and desired is not None:
+                roles = tuple(role for role in current.by_server.get(own.name, ()) if role.running)
+                positions[name] = calls.Position(roles, current, desired)
+        return calls.following_applications(positions)
 
     def _sync_trackers_with_target(self, own: objects.Admission | None) -> None:
         if (target := self._verifier.content.target) is None:

@@ -281,7 +281,8 @@ def _is_due(records, entry, run):
     )
     password = min(one.settings.get("password", math.inf) for one in users)
     is_rotating = any(one.kind == "rotate" and password < one.number for one in whole.accepted())
-    servers = {one.server for one in whole.runs if one.site == run.site} if is_rotating else {run.server}
+    is_bound = is_rotating or windows.is_behind_call(records, run)
+    servers = {one.server for one in whole.runs if one.site == run.site} if is_bound else {run.server}
     if any(server in servers and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides):
         return records.excuse("P8: `server open-window`", run)
     if any(

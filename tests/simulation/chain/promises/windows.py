@@ -36,9 +36,9 @@ def check_start(records, run):
     records = records.before(stopped.stopped_at)
     questions = [(records, run.role, *change) for change in changes.changed(run)]
     for question in questions:
-        if not any(
-            _is_in_time(one, *question) for one in _starters(records, stopped, run)
-        ) and not follows_password(records, run):
+        if not any(_is_in_time(one, *question) for one in _starters(records, stopped, run)) and not (
+            follows_password(records, run) or _follows_call(records, stopped, run)
+        ):
             raise BrokenPromiseError(
                 "P2",
                 f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, outside its window",
@@ -98,6 +98,27 @@ def follows_password(records, run):
         for one in password_users_on_same_server(records, run.previous)
     )
     return is_following and records.excuse("P2: follows the other users of a secret")
+
+
+def is_behind_call(records, stopped):
+    """Return whether the other side of a call had left their port when a program was stopped. If both were stopped at the
+    same moment, only the sign counts as behind, so that the two cannot excuse each other.
+    """
+    others = [
+        one
+        for one in (records.unrestricted or records).runs
+        if one.server == stopped.server and one.port and one.program != stopped.program
+    ]
+    same = [one for one in others if one.port == stopped.port and one.started_at <= stopped.stopped_at]
+    if not same or any(one.previous is same[-1] and one.port == stopped.port for one in others):
+        return False
+    left_at = min(same[-1].stopped_at, same[-1].ended_at)
+    return left_at < stopped.stopped_at or (left_at == stopped.stopped_at and stopped.program == "sign")
+
+
+def _follows_call(records, stopped, run):
+    is_following = run.port != stopped.port and is_behind_call(records, stopped)
+    return is_following and records.excuse("P2: follows another application on its server")
 
 
 def cannot_ask_its_site(records, run, now):
