@@ -54,6 +54,7 @@ LISTEN_BACKLOG = 1024  # with a backlog of 100, connecting 500 clients took 3 to
 ACK_ROLES = 32  # unhealthy roles named in one ack
 ROLLOUT_STAGES = 32  # each stage takes its healthy time, so a rollout with more would last for hours
 EARLY_SERVERS = 256  # servers that a rollout may list individually; every server stores that list
+LISTED_BYTES = FRAME_BYTES // 4  # for a list of servers that cannot be compressed; a target is one frame
 WINDOW_CHARACTERS = 400  # a maintenance window with two periods for each day of the week needs 250
 PENDING_CHANGES = 32  # in a target before equal ones are merged; each takes up to one bit per server
 DETAIL_CHARACTERS = 400

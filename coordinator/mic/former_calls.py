@@ -110,7 +110,7 @@ async def delays(
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
     """Return the queued servers and the freezes for the restart policy of `state`."""
     updated = await gate.update_restart_policy(ctx, state, window)
-    return updated.queued, updated.frozen
+    return tuple(sorted(filter(updated.is_queued, ctx.convergence.targets))), updated.frozen
 
 
 def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:

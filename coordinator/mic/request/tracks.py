@@ -8,6 +8,7 @@ runs unchanged on a view, and `rollout.tracks.write_back` writes the result back
 Without applications, there is only the joint track, and its view is the coordinator's own context.
 """
 
+import functools
 from collections.abc import Collection, Iterator
 
 import msgspec
@@ -18,7 +19,7 @@ from coordinator.mic.request import context, track_context
 from coordinator.mic.state import records, rollout_progress, rollout_record, rollout_store
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, mirror
-from coordinator.propagation.protocol import by_application, objects
+from coordinator.propagation.protocol import by_application, id_ranges, objects
 
 JOINT = mic_state.JOINT
 
@@ -231,5 +232,6 @@ def _joint_restart_policy(
     return msgspec.structs.replace(
         target.restart_policy or objects.RestartPolicy(""),
         queued=tuple(sorted({server for policy in policies for server in policy.queued})),
+        queued_ranges=functools.reduce(id_ranges.union, (policy.queued_ranges for policy in policies), b""),
         frozen=tuple(dict.fromkeys(freeze for policy in policies for freeze in policy.frozen)),
     )

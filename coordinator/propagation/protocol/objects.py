@@ -8,12 +8,13 @@ the same serial number, they are in conflict.
 """
 
 import enum
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 import msgspec
 
 from coordinator import limits, names
+from coordinator.propagation.protocol import id_ranges
 
 
 class Kind(enum.StrEnum):
@@ -96,13 +97,26 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
 
     everyone: bool = False
     servers: tuple[names.ServerId, ...] = ()
-    """The individual servers that must not start the pending revision yet. There are at most `limits.EARLY_SERVERS`
-    of them.
-    """
+    """The individual servers that must not start the pending revision yet."""
     for_replicas: bool = False
     """Whether the servers only wait for other replicas. If so, a server that has lost contact with the coordinator
     relies on its site relay's permit instead.
     """
+    ranges: bytes = b""
+    """If set, `everyone` means only the servers in these `id_ranges`. Agents of 0.6.0 and before ignore the field."""
+
+    @classmethod
+    def select(
+        cls, servers: Collection[names.ServerId], reads_ranges: Mapping[names.ServerId, bool]
+    ) -> "HeldServers":
+        """Return a hold for these servers. `reads_ranges` has all servers of the system. A server that cannot read the
+        ranges of a large hold obeys that hold in any case, so the result includes the server.
+        """
+        if len(servers) <= limits.EARLY_SERVERS:
+            return cls(servers=tuple(sorted(servers)))
+        held = {*servers, *(server for server, is_read in reads_ranges.items() if not is_read)}
+        is_total = held.issuperset(reads_ranges)
+        return cls(everyone=True, ranges=b"" if is_total else id_ranges.encode(held, reads_ranges))
 
     @property
     def is_held_by_halted_rollout(self) -> bool:
@@ -111,16 +125,18 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
 
     def halts(self, server: names.ServerId) -> bool:
         """Return whether a rollout that is paused or has stopped holds this server back."""
-        return (self.everyone or server in self.servers) and not self.for_replicas
+        is_covered = id_ranges.contains(self.ranges, server) if self.ranges else self.everyone
+        return (is_covered or server in self.servers) and not self.for_replicas
 
     def union(self, halt: "HeldServers") -> "HeldServers":
         """Return a hold that also holds the servers of `halt`."""
         if halt == HeldServers():
             return self
-        servers = sorted({*self.servers, *halt.servers})
-        if self.everyone or halt.everyone or len(servers) > limits.EARLY_SERVERS:
+        if any(one.everyone and not one.ranges for one in (self, halt)):
             return HeldServers(everyone=True)
-        return HeldServers(servers=tuple(servers))
+        ranges = id_ranges.union(self.ranges, halt.ranges)
+        servers = sorted(one for one in {*self.servers, *halt.servers} if not id_ranges.contains(ranges, one))
+        return HeldServers(bool(ranges), tuple(servers), ranges=ranges)
 
 
 class RestartConditions(msgspec.Struct, frozen=True, array_like=True):
@@ -198,6 +214,12 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """The servers whose turn has come according to the coordinator, because their site cannot see that. The value is
     None if a coordinator before protocol 6 signed the target.
     """
+    queued_ranges: bytes = b""
+    """All queued servers as `id_ranges`, if there are too many for `queued`. That list then serves older agents."""
+
+    def is_queued(self, server: names.ServerId) -> bool:
+        """Return whether a server waits for replicas which its site relay cannot see."""
+        return id_ranges.contains(self.queued_ranges, server) or server in self.queued
 
     @property
     def conditions_of_0_3(self) -> RestartConditions:

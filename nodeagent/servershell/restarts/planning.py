@@ -129,7 +129,7 @@ def schedule(
         return None
     changing = replica_sets.changing_roles(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
-    is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
+    is_queued = bool(keep) and window.is_queued(own.server_id) and not is_cut_off
     needs_stock = stock is not None and bool(owed.period or keep or owed.rotates) and not owed.overdue
     planned = Schedule(
         pointer.revision,

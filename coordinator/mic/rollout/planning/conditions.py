@@ -474,8 +474,15 @@ def _build_restart_policy(
     promoted = windows.promoted_servers(ctx) if is_new else before.promoted
     exempt = before.exempt if is_urgent or not is_new else ()
     hold = before.hold if change.policy.window or is_urgent else objects.HeldServers()
-    return objects.RestartPolicy(
-        period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen, before.cleared
+    return msgspec.structs.replace(
+        before,
+        period=period,
+        keep=keep,
+        keep_per=keep_per,
+        hold=hold,
+        promoted=promoted,
+        exempt=exempt,
+        pending=listed,
     )
 
 

@@ -14,7 +14,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import admin_endpoints as admin_access
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, server_lists
 from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import scopes
@@ -92,6 +92,9 @@ class Observer:
             hold=None if restart_policy is None else restart_policy.hold,
             owed_hold=owed_releases.required_hold(ctx, ctx.state),
             narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
+            reads_ranges=server_lists.range_support(ctx)
+            if record.is_halted and record.policy.by_site
+            else {},
         )
         if not ctx.settled:
             return observed
@@ -120,7 +123,6 @@ class Observer:
                 ready.setdefault(replica.server, []).append(replica)
         target = ctx.state.content.target
         restart_policy = None if target is None else target.content.restart_policy
-        queued = frozenset(restart_policy.queued if restart_policy else ())
         servers = {}
         on_probation = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.targets.__contains__, record.servers):
@@ -150,7 +152,7 @@ class Observer:
                 self._time_healthy(server, actual.health, facts, now) if released else None,
                 _replicas_to_stop(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
-                server in queued,
+                restart_policy is not None and restart_policy.is_queued(server),
                 facts.ack is not None and facts.ack.speaks < restart_queue.QUEUED_SINCE,
                 _wait_code(ctx, server, facts.ack),
             )

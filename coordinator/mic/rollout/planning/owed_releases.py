@@ -10,10 +10,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion
 from coordinator.mic.request import context, tracks
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, server_lists
 from coordinator.mic.rollout.planning import conditions, faults
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import scopes
@@ -138,10 +138,7 @@ def _gets_replacement(
 
 def required_hold(ctx: context.RequestContext, state: mic_state.State) -> objects.HeldServers:
     """Return the hold that the owed releases need, whatever the rollout in progress does."""
-    servers = _held_servers(ctx, state)
-    if len(servers) > limits.EARLY_SERVERS:
-        return objects.HeldServers(everyone=True)
-    return objects.HeldServers(servers=tuple(sorted(servers)))
+    return server_lists.hold(ctx, _held_servers(ctx, state))
 
 
 def hold_for_passing_changes(
@@ -174,8 +171,7 @@ def hold_for_passing_changes(
         if entry.name not in started
         and (record.activated or effective.is_reached_by_staged_rollout(target.content, server, entry.site))
     } - begun
-    servers = sorted(server for server, entry in view.targets.items() if entry.site in sites)
-    return None if len(servers) > limits.EARLY_SERVERS else objects.HeldServers(servers=tuple(servers))
+    return server_lists.hold(ctx, [server for server, entry in view.targets.items() if entry.site in sites])
 
 
 def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) -> objects.RestartPolicy | None:

@@ -6,7 +6,7 @@ behind another relay, or at a site without a relay. It publishes its verdicts in
 wait, and the turn of a *cleared* server has come. It also tells the sites about freezes.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -14,16 +14,17 @@ from coordinator import limits, names
 from coordinator.config import applications, expansion, replica_sets, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, server_lists
 from coordinator.mic.rollout.planning import replicas
 from coordinator.mic.state import failover, holds, records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, restart_gate
-from coordinator.propagation.protocol import activity, messages, objects, restarts
+from coordinator.propagation.protocol import activity, id_ranges, messages, objects, restarts
 
 SKEW_S = 60.0  # a server whose window opens this soon may already be restarting by its own clock
 QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists
 DOCUMENTS_KEPT = 4  # the servers that restart at one time run few different revisions
+_UNQUEUED = "its restart may ignore --keep, because too many older agents are waiting"
 
 _Reason = restart_gate.Reason
 
@@ -61,13 +62,27 @@ async def update_restart_policy(
     queued = gate.queue()
     cleared = gate.clear(queued)
     ctx.rollout_progress.replica_notes = dict(gate.notes)
+    # The other cleared servers follow when these have restarted.
+    window = msgspec.structs.replace(window, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS]))
+    return _with_queue(ctx, window, sorted(queued))
+
+
+def _with_queue(
+    ctx: context.RequestContext, window: objects.RestartPolicy, queued: Sequence[names.ServerId]
+) -> objects.RestartPolicy:
+    """Write the queue into a restart policy. Of a long queue, only the servers that cannot read ranges are listed."""
+    if len(queued) <= limits.EARLY_SERVERS:
+        return msgspec.structs.replace(window, queued=tuple(queued), queued_ranges=b"")
+    reads_ranges = server_lists.range_support(ctx)
+    older = [server for server in queued if not reads_ranges.get(server)]
+    listed = server_lists.fitting_prefix(ctx, older)
+    ctx.rollout_progress.replica_notes = {
+        **ctx.rollout_progress.replica_notes,
+        **dict.fromkeys(older[len(listed) :], _UNQUEUED),
+    }
     return msgspec.structs.replace(
-        window, queued=_sorted_and_capped(queued), cleared=_sorted_and_capped(cleared)
+        window, queued=tuple(listed), queued_ranges=id_ranges.encode(queued, reads_ranges)
     )
-
-
-def _sorted_and_capped(servers: Collection[names.ServerId]) -> tuple[names.ServerId, ...]:
-    return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
 def _relevant_freezes(
@@ -222,7 +237,7 @@ class _SchedulingPass:
         instances = self._ctx.component(failover.FailoverState).instances
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
         waiting, yielded = (
-            self._due.intersection(self._restart_policy.queued),
+            set(filter(self._restart_policy.is_queued, self._due)),
             self._ctx.component(_YieldedTurns),
         )
 

@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.mic.request import context
-from coordinator.mic.restarts import pending
+from coordinator.mic.restarts import pending, server_lists
 from coordinator.mic.rollout.planning import application_calls
 from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import state as mic_state
@@ -99,19 +99,24 @@ def _must_hold(first: _Position, second: _Position, halted: Collection[int]) -> 
     return is_halted and not is_passed and any(one <= min(first.fix, second.fix) for one in halted)
 
 
-async def _find_held(
-    ctx: context.RequestContext, state: mic_state.State, listed: Sequence[pending.PendingChange]
-) -> list[tuple[application_calls.Call, tuple[_Position, _Position]]]:
+def _calls_with_hold(ctx: context.RequestContext, state: mic_state.State) -> list[application_calls.Call]:
+    """Return the calls of which a hold covers at least one side."""
     holds = {one.name: (_own_hold(one), one.joint_hold) for one in write_back.target_of(state).applications}
     if not any(hold.is_held_by_halted_rollout for own in holds.values() for hold in own):
         return []
+    return [
+        call
+        for call in application_calls.in_state(ctx, state)
+        if all(side.application in holds for side in call.sides)
+        and any(hold.halts(side.server) for side in call.sides for hold in holds[side.application])
+    ]
+
+
+async def _find_held(
+    ctx: context.RequestContext, state: mic_state.State, listed: Sequence[pending.PendingChange]
+) -> list[tuple[application_calls.Call, tuple[_Position, _Position]]]:
     result = []
-    for active in application_calls.in_state(ctx, state):
-        if not (
-            all(side.application in holds for side in active.sides)
-            and any(hold.halts(side.server) for side in active.sides for hold in holds[side.application])
-        ):
-            continue
+    for active in _calls_with_hold(ctx, state):
         is_staged = all(_desired_revision(state, side) > state.version.revision for side in active.sides)
         call = await application_calls.with_staged_value(state, active) if is_staged else active
         if await application_calls.is_unstarted(call):
@@ -173,7 +178,9 @@ async def hold_both_sides(ctx: context.RequestContext, state: mic_state.State) -
         target.restart_policy or objects.RestartPolicy(""),
         pending=pending.encode_changes(changes, state.document),
     )
-    parts = tuple(_with_hold(one, held.get(one.name, ())) for one in target.applications)
+    parts = tuple(
+        _with_hold(one, server_lists.hold(ctx, held.get(one.name, ()))) for one in target.applications
+    )
     return write_back.with_target(state, msgspec.structs.replace(target, window=settings, applications=parts))
 
 
@@ -194,9 +201,32 @@ def _plain_entries(
         yield pending.PendingChange(change, frozenset(own))
 
 
-def _with_hold(part: objects.Application, servers: Collection[names.ServerId]) -> objects.Application:
-    hold = part.joint_hold.union(objects.HeldServers(servers=tuple(sorted(servers))))
-    return msgspec.structs.replace(part, joint_hold=hold)
+def _with_hold(part: objects.Application, hold: objects.HeldServers) -> objects.Application:
+    return msgspec.structs.replace(part, joint_hold=part.joint_hold.union(hold))
+
+
+class Inputs:
+    """Remembers from which state and reports the holds were last derived, so that an idle pass can skip that work."""
+
+    def __init__(self) -> None:
+        self._state: mic_state.State | None = None
+        self._sides: Collection[_Side] = ()
+        self.checked: object = None
+        """The `snapshot` for which the target is known to have the right holds."""
+
+    def snapshot(self, ctx: context.RequestContext) -> object:
+        """Return the reports on which the holds of the committed state depend, in a form that can be compared."""
+        if ctx.state is not self._state:
+            sides = (side for call in _calls_with_hold(ctx, ctx.state) for side in call.sides)
+            self._sides = {(side.application, side.server): side for side in sides}.values()
+            self._state, self.checked = ctx.state, None
+        return frozenset(ctx.master.offers.bodies), [_report(side) for side in self._sides]
+
+
+def _report(side: _Side) -> object:
+    view = side.ctx.convergence
+    facts = view.facts[side.server]
+    return facts.ack, facts.oldest, bool(facts.links), view.keeps_newer_revision(side.server)
 
 
 def derived_holds(target: objects.Target) -> list[object]:

@@ -7,7 +7,7 @@ the servers that must not restart yet.
 
 from collections.abc import Iterator
 
-from coordinator import errors, limits, names
+from coordinator import errors, names
 from coordinator.config import (
     applications,
     core_params,
@@ -19,8 +19,9 @@ from coordinator.config import (
     standby,
 )
 from coordinator.config.changes import application_changes, diff
+from coordinator.host import logs
 from coordinator.mic.request import context
-from coordinator.mic.restarts import pending, restart_status
+from coordinator.mic.restarts import pending, restart_status, server_lists
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import failover
@@ -29,6 +30,8 @@ from coordinator.propagation.protocol import activity, messages
 from coordinator.support import wording
 
 CANNOT_WAIT = "the change cannot wait for a maintenance window"
+
+_LOG = logs.Log("mic")
 
 
 class CannotWaitError(errors.RefusedError):
@@ -66,7 +69,10 @@ def promoted_servers(ctx: context.RequestContext) -> tuple[names.ServerName, ...
         for instance in standby_group.instances[1:]
         if states.get((instance.server, instance.role)) == activity.ACTIVE
     }
-    return tuple(sorted(servers)[: limits.EARLY_SERVERS])
+    listed = server_lists.fitting_prefix(ctx, sorted(servers))
+    if omitted := len(servers) - len(listed):
+        _LOG.warning("too many promoted standbys to list; some may restart first", omitted=omitted)
+    return tuple(listed)
 
 
 def servers_still_waiting(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
@@ -111,13 +117,15 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
     `restart_queue` makes this decision.
     """
     view, target = ctx.convergence, ctx.state.content.target
-    queued = target.content.restart_policy.queued if target and target.content.restart_policy else ()
+    settings = None if target is None else target.content.restart_policy
     return tuple(
         server
         for server, facts in view.facts.items()
         if facts.links
         and facts.ack is not None
-        and (facts.ack.code == messages.REPLICAS_DOWN or server in queued)
+        and (
+            facts.ack.code == messages.REPLICAS_DOWN or (settings is not None and settings.is_queued(server))
+        )
         and server in view.targets
     )
 

@@ -165,6 +165,8 @@ class Observed(msgspec.Struct, frozen=True):
     """The current value for `Record.already_failing`, or None if the servers have not been observed."""
     narrowed_hold: objects.HeldServers | None = None
     """The servers that a halted rollout holds while a change that has passed it waits for a window."""
+    reads_ranges: Mapping[names.ServerId, bool] = {}
+    """The argument of `HeldServers.select`, which only a halted rollout by site needs."""
 
 
 class OwedFailure(msgspec.Struct, frozen=True):
@@ -253,8 +255,12 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
         if not any(server.site in begun for server in due):
             return objects.HeldServers(everyone=True)
         blocked_ids |= {server.id for server in due if server.site not in begun}
+        if len(blocked_ids) > limits.EARLY_SERVERS:
+            finishing = {server.id for server in observed.servers.values() if server.site in begun}
+            held = blocked_ids | (observed.reads_ranges.keys() - finishing)
+            return objects.HeldServers.select(held, observed.reads_ranges)
     if len(blocked_ids) > limits.EARLY_SERVERS:
-        return objects.HeldServers(everyone=True, for_replicas=not is_halted)
+        return objects.HeldServers(everyone=True, for_replicas=True)
     return objects.HeldServers(
         servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted
     )

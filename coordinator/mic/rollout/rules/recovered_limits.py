@@ -124,6 +124,7 @@ def reissued_restart_policy(target: objects.Target) -> objects.RestartPolicy | N
         else _joint_hold(target),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
+        queued_ranges=b"",
     )
 
 

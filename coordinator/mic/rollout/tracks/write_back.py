@@ -108,7 +108,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             else _replace(part, early=None)
             for name, part in parts.items()
         }
-    settings = _replace(joint or objects.RestartPolicy(""), queued=(), frozen=(), cleared=None, pending=())
+    settings = _without_delays(joint or objects.RestartPolicy(""))
     needed = _needed_applications(after.document, found, changes)
     if not needed:
         changes = [pending.copy_for_application(one, "") for one in changes]
@@ -129,6 +129,11 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     after = _replace(after, prepared=before.prepared if is_kept else after.prepared)
     latest_by_track = {name: found[name] for name in found.keys() & {_JOINT, *needed}}
     return with_track_records(with_target(after, target), latest_by_track)
+
+
+def _without_delays(joint: objects.RestartPolicy) -> objects.RestartPolicy:
+    """Return the settings of the joint track without the lists that each application maintains for itself."""
+    return _replace(joint, queued=(), queued_ranges=b"", frozen=(), cleared=None, pending=())
 
 
 def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:

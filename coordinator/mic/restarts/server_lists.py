@@ -1,0 +1,40 @@
+"""Fits sets of servers into the target, which every server stores. A large set becomes `id_ranges`."""
+
+import itertools
+from collections.abc import Collection, Sequence
+from typing import TypeVar
+
+from coordinator import limits, names
+from coordinator.mic.request import context, tracks
+from coordinator.propagation.protocol import objects
+
+RANGES_SINCE = 8  # the first protocol in which agents read ranges
+
+_Text = TypeVar("_Text", bound=str)
+
+
+def range_support(ctx: context.RequestContext) -> dict[names.ServerId, bool]:
+    """Return for each server whether all agents of its site read ranges. The servers of a site switch to a new secret or
+    port together, so one older agent decides for all of them.
+    """
+    view = ctx.convergence
+    outdated = {
+        entry.site
+        for server, entry in view.targets.items()
+        if (ack := view.facts[server].ack) is not None and ack.speaks < RANGES_SINCE
+    }
+    return {server: entry.site not in outdated for server, entry in view.targets.items()}
+
+
+def hold(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> objects.HeldServers:
+    """Return the hold of a halted release for these servers."""
+    return objects.HeldServers.select(
+        servers, range_support(ctx) if len(servers) > limits.EARLY_SERVERS else {}
+    )
+
+
+def fitting_prefix(ctx: context.RequestContext, entries: Sequence[_Text]) -> Sequence[_Text]:
+    """Return as many entries of a plain list as fit into a target in which every application has such a list."""
+    share = limits.LISTED_BYTES // (len(tracks.application_names(ctx.root.state)) + 1)
+    sizes = itertools.accumulate(len(entry) + 2 for entry in entries)
+    return entries[: sum(size <= share for size in sizes)]
