@@ -127,9 +127,14 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
         and not view.keeps_newer_revision(server)
         and not restart_status.frozen_until(ctx, objects.RestartConditions(), view.targets[server].site)
     }
-    current, _ = offered_fix(state.content.target.content)
+    current, offered = offered_fix(state.content.target.content)
     revision = current if current in due.values() else max(due.values(), default=0)
-    servers = sorted(server for server in due if due[server] == revision)
+    # The rest follow when these have started. The servers of a site may wait for each other, so they go together.
+    begun = {view.targets[server].site for server in offered & due.keys()}
+    servers = sorted(
+        (server for server in due if due[server] == revision),
+        key=lambda server: ((site := view.targets[server].site) not in begun, site, server),
+    )
     return revision, frozenset(servers[: limits.EARLY_SERVERS])
 
 
