@@ -60,12 +60,16 @@ async def _end_shared_holds(ctx: context.RequestContext) -> None:
     """Stop holding the other side of a call once a server has reported that it no longer needs that."""
     if ctx.state.content.target is None or not shared_holds.derived_holds(write_back.target_of(ctx.state)):
         return
+    inputs = ctx.component(shared_holds.Inputs)
+    if not ctx.settled or (snapshot := inputs.snapshot(ctx)) == inputs.checked:
+        return
     async with ctx.write_lock:
         txn, current = transaction.Transaction(ctx, None), write_back.target_of(ctx.state)
         txn.sign_new_target()  # the commit derives the holds again
         needed = (await txn.for_whole_system()).target
-        if ctx.settled and shared_holds.derived_holds(needed) != shared_holds.derived_holds(current):
+        if shared_holds.derived_holds(needed) != shared_holds.derived_holds(current):
             await txn.commit()
+    inputs.checked = snapshot
 
 
 async def _update_earlier_revisions(ctx: context.RequestContext) -> float | None:

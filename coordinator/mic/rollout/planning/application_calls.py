@@ -170,9 +170,11 @@ async def may_lack_value(call: Call, side: Side) -> bool:
         }
     version, restart = pending.last_version(ctx, side.server), pending.restart_of(ctx, side.server)
     running = version.revision if version else restart.changes[0] - 1 if restart else 0
-    stored = [one for one in ctx.state.records if not history.was_never_active(ctx, one)]
-    before = max((one for one in stored if one <= running), default=0)
-    after = min((one for one in stored if one > running), default=before)
+    stored = sorted(ctx.state.records)
+    before = next(
+        (one for one in stored[::-1] if one <= running and not history.was_never_active(ctx, one)), 0
+    )
+    after = next((one for one in stored if one > running and not history.was_never_active(ctx, one)), before)
     return {await value_in_revision(call, one) for one in (before, after)} != {call.value}
 
 

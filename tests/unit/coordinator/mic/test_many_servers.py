@@ -1,0 +1,176 @@
+"""Holds, queues and urgent fixes stay exact if they concern more servers than a target lists individually.
+
+The tests lower that limit, so that a few simulated servers exceed it.
+"""
+
+import msgspec
+import pytest
+
+from coordinator import limits
+from coordinator.apitypes import base
+from coordinator.config import expansion
+from coordinator.mic.request import rollout as history
+from coordinator.mic.request import tracks
+from coordinator.mic.restarts import urgent_fixes
+from coordinator.mic.rollout.actions import transaction
+from coordinator.mic.rollout.planning import application_calls, shared_holds, windows
+from coordinator.mic.state import failover
+from coordinator.propagation.protocol import by_application
+from tests.support import branches, two_teams
+from tests.support.branches import document
+from tests.support.two_teams import NIGHT, settings, source
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+async def chain():
+    opened = await branches.Chain().open()
+    await opened.at_utc(11, 0)  # noon in Berlin, 20:00 in Tokyo
+    return opened
+
+
+def shop_on(port):
+    return settings(
+        shop={"templates": {"shop": {"params": {"ready": {"tcp": port}}}}},
+        signs={"templates": {"signs": {"params": {"environment": {"SHOP": "{port:shop}"}}}}},
+    )
+
+
+async def with_paused_shop(north_protocol=None):
+    """The north has switched to the shop's new port, and a pause of the shop holds both applications in the south."""
+    teams = await two_teams.Teams().open(source("1", "1", shop_on(9000)))
+    teams.servers["north-a"].speaks = north_protocol or teams.servers["north-a"].speaks
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("1", "1", shop_on(9001)), **NIGHT)
+    await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
+    teams.servers["south-a"].is_online = True
+    await teams.change(source("2", "1", shop_on(9001)), 20, **NIGHT)
+    assert (await teams.steer("pause", application="shop"))[0] == ""
+    await teams.run(4)
+    assert await shared_holds.held_calls(teams.ctx)
+    return teams
+
+
+def held_servers(teams, application):
+    target = by_application.target_for_application(teams.ctx.state.content.target.content, application)
+    hold = target.restart_policy and target.restart_policy.hold
+    return {name for name, server in teams.servers.items() if hold and hold.halts(server.id)}
+
+
+async def test_a_pause_holds_the_other_application_only_where_the_call_has_not_switched(monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 0)
+    teams = await with_paused_shop()
+    await teams.change(source("2", "2", shop_on(9001)), **NIGHT)
+    await teams.open_windows("shop", "signs", seconds=20)
+    assert (teams.versions("shop"), teams.versions("signs")) == ("1 1", "2 1")
+    assert (await teams.steer("resume", application="shop"))[0] == ""
+    await teams.open_windows("shop", "signs", seconds=20)
+    assert (teams.versions("shop"), teams.versions("signs")) == ("2 2", "2 2")
+
+
+async def test_the_site_of_an_older_agent_counts_as_held_because_the_agent_holds_itself(monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 0)
+    assert held_servers(await with_paused_shop(north_protocol=7), "signs") == {"north-a", "south-a"}
+
+
+async def test_derived_holds_are_checked_again_only_after_a_report_of_a_held_server(monkeypatch):
+    teams, merges = await with_paused_shop(), []
+    merge = transaction.Transaction.for_whole_system
+    monkeypatch.setattr(
+        transaction.Transaction, "for_whole_system", lambda txn: merges.append(txn) or merge(txn)
+    )
+    await teams.run(10)
+    assert not merges
+    teams.servers["south-a"].runs = dict(teams.servers["north-a"].runs)
+    await teams.run(2)
+    assert merges
+    assert held_servers(teams, "signs") == set()
+
+
+async def test_only_the_neighbours_of_a_pruned_revision_are_looked_up_in_the_history(monkeypatch):
+    teams, lookups = await with_paused_shop(), []
+    for version in "3456":
+        await teams.change(source("2", version, shop_on(9001)), 2, **NIGHT)
+    ctx, south = teams.ctx, teams.servers["south-a"]
+    records = {key: one for key, one in ctx.state.records.items() if key != south.runs["shop"].revision}
+    ctx.state = msgspec.structs.replace(ctx.state, records=records)
+    monkeypatch.setattr(history, "was_never_active", lambda _ctx, revision: lookups.append(revision))
+    call = next(one for one in application_calls.in_state(ctx, ctx.state) if one.callee.server == south.id)
+    assert await application_calls.may_lack_value(call, call.callee)
+    assert len(lookups) == 2
+
+
+async def test_a_paused_release_that_is_owed_holds_only_the_servers_that_lack_it(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2"), 60, stages=("site:a", "rest"), stage_s=1.0)
+    assert (await chain.steer("pause", revision=chain.target.active.revision))[0] == ""
+    await chain.run(4)
+    hold = chain.target.restart_policy.hold
+    assert {name for name, agent in chain.agents.items() if hold.halts(agent.id)} == {"b1", "b2"}
+
+
+async def test_a_pin_that_passes_a_paused_release_uses_its_window(monkeypatch):
+    at_night, pin = {"rollout": NIGHT}, {"sites": {"south": {"variables": {"shop": "3"}}}}
+    teams = await two_teams.Teams().open(source("1", "1", at_night))
+    await teams.change(source("2", "1", at_night), stages=("site:north", "rest"))
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 0)
+    assert (await teams.steer("pause", application="shop"))[0] == ""
+    await teams.change(source("2", "1", at_night, pin))
+    await teams.open_windows("shop", seconds=20)
+    assert teams.versions("shop") == "1 3"
+
+
+async def test_a_paused_rollout_by_site_finishes_the_site_that_it_has_begun(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    chain.start_s = (20.0, 20.0)
+    await chain.change(document("v2"), 10, by="site", stages=("rest",), **NIGHT)
+    await chain.at_utc(13, 10)
+    assert chain.versions().count("v2") == 1
+    assert (await chain.steer("pause"))[0] == ""
+    await chain.run(60)
+    await chain.at_utc(22)
+    assert chain.versions() == "v1 v1 v1 v1 v2 v2"
+
+
+async def test_keep_applies_to_every_queued_server(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    chain.start_s = (20.0, 20.0)
+    await chain.change(document("v2"), 24)
+    await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
+    await chain.run(16)
+    assert chain.versions() == "v1 v2 v2 v2 v2 v2"
+    assert len(windows.short_of_replicas(tracks.joint_context(chain.ctx))) == 5
+
+
+async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    for name in ("d1", "d2"):
+        chain.agents[name].speaks = 7
+    chain.start_s = (20.0, 20.0)
+    await chain.change(document("v2"), 24)
+    await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
+    await chain.run(16)
+    assert set(chain.target.restart_policy.queued) == {chain.agents[name].id for name in ("d1", "d2")}
+
+
+async def test_every_promoted_standby_is_listed(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 0)
+    expanded = expansion.expand(document(change=branches.with_standby))
+    chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
+    chain.ctx.component(failover.FailoverState).instances = {("a2", "shopa2"): "active"}
+    assert windows.promoted_servers(chain.ctx) == ("a2",)
+
+
+async def test_an_urgent_fix_is_offered_to_older_agents_site_by_site(chain, monkeypatch):
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 2)
+    for agent in chain.agents.values():
+        agent.speaks = 7
+    await chain.run(2)
+    ids, targets = sorted(chain.agents[name].id for name in branches.SERVERS), chain.ctx.convergence.targets
+    for server, site in zip(ids, "abdabd", strict=True):  # real IDs are random, so sites interleave
+        targets[server] = msgspec.structs.replace(targets[server], site=site)
+    postponed = dict.fromkeys(ids, chain.target.active.revision)
+    monkeypatch.setattr(urgent_fixes, "postponed_servers", lambda *_: postponed)
+    assert urgent_fixes.next_offer(chain.ctx)[1] == {ids[0], ids[3]}
