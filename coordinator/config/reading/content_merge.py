@@ -2,11 +2,12 @@
 
 A merge of texts keeps comments and layout, but it misplaces an edit among similar entries, and it repeats what both sides
 have added. Its result is therefore compared with the merged content. If the two differ, only the entries that must
-change are written anew.
+change are written anew, and their comments move above them.
 """
 
 import contextlib
 import functools
+import itertools
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -15,7 +16,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.config import yaml_output
-from coordinator.config.reading import positions, section_index
+from coordinator.config.reading import lost_comments, positions, section_index
 
 _MISSING: Final = object()
 _CONTAINERS: Final = frozenset(
@@ -45,10 +46,14 @@ def merge(common: str, one: str, other: str, candidate: str | None) -> str | Non
         )
     except _ConflictError:
         return candidate
-    for text in (candidate, other, one):
-        if text is not None and _read_documents(text) == merged:
-            return text
-    return next((text for text in _rewritten_texts(other, merged) if _read_documents(text) == merged), None)
+    if candidate is not None and _read_documents(candidate) == merged:
+        return candidate
+    for text in itertools.chain((other, one), _rewritten_texts(other, merged)):
+        if _read_documents(text) == merged:
+            commented = lost_comments.restore(text, common, one, other)
+            if _read_documents(commented) == merged:
+                return commented
+    return None
 
 
 @functools.lru_cache(maxsize=4)  # a change is merged into the active and into the staged file

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import yaml
 
 from coordinator.mic.migration import merging
 from coordinator.mic.state import records
@@ -52,3 +53,33 @@ def test_edits_of_one_string_are_merged_as_text():
 @pytest.mark.parametrize("one", ["roles: {shop: {like: till}}", "roles: {db: {like: db}}"])
 def test_a_value_that_both_sides_change_is_a_conflict(one):
     assert merge("roles: {shop: {like: shop}}", one, "roles: {shop: {like: sign}}") is None
+
+
+def test_the_comments_of_a_rewritten_entry_move_above_it():
+    head, tail = "# Chain\nstructure:\n  north:\n", "    b: ['no # comment']\n"
+    roles = f"{head}    a:\n      # the relay\n      - ic\n{{}}{tail}".format
+    merged = merge(
+        roles("      - shop  # tills\n"), roles(""), roles("      - shop  # old\n      - sign  # Zoë\n")
+    )
+    assert merged == f"{head}    # the relay\n    # old\n    # Zoë\n    a: [ic, sign]\n{tail}"
+
+
+def test_a_comment_survives_in_an_entry_that_only_one_side_has_added():
+    head = "roles:\n  shop:\n    like: shop\n    labels:\n"
+    merged = merge(
+        head.removesuffix("    labels:\n"), f"{head}      ring: 1  # pilot\n", f"{head}      team: till\n"
+    )
+    assert merged == f"{head}      team: till\n      # pilot\n      ring: 1\n"
+
+
+def test_conflicting_comments_are_both_kept():
+    text = "script: |  # runs {}\n  # no comment\n  echo\nport: {}\n".format
+    merged = merge(text("hourly", 80), text("daily", 81), text("weekly", 80))
+    assert merged == "# runs weekly\n" + text("daily", 81)
+
+
+def test_a_file_in_flow_style_keeps_its_comments():
+    text = "{{\n  labels: {{{}}},  # of all sites\n  port: 80\n}}\n".format
+    merged = merge(text("a: 1, b: 1"), text("a: 2, b: 1"), text("b: 3, a: 1"))
+    assert merged.count("# of all sites") == 1
+    assert yaml.safe_load(merged) == {"labels": {"a": 2, "b": 3}, "port": 80}
