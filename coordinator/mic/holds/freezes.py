@@ -21,10 +21,16 @@ _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout
 
 
 def check(
-    ctx: context.RequestContext, plan: transition.Plan, document: model.Document, *, skips_sites: bool = False
+    ctx: context.RequestContext,
+    plan: transition.Plan,
+    document: model.Document,
+    *,
+    skips_sites: bool = False,
+    has_skip_option: bool = False,
 ) -> None:
     """Raise `RefusedError` if a freeze forbids the change. With `skips_sites`, a frozen site forbids the change only
-    if the site cannot start it later than the other sites.
+    if the site cannot start it later than the other sites. `has_skip_option` means that the caller could repeat the
+    command with `--skip-frozen`.
     """
     difference = _changes_not_deferrable(ctx, plan.difference) if skips_sites else plan.difference
     reason, site = _find_blocking_freeze(ctx, difference, document)
@@ -32,6 +38,7 @@ def check(
         hint = f"wait until the freeze ends, or run `tiercast thaw{site and f' --site {site}'}`"
         if (
             site
+            and has_skip_option
             and not plan.refusals
             and not rejection_reason(ctx, _changes_not_deferrable(ctx, plan.difference), document)
         ):

@@ -288,8 +288,13 @@ def describe(record: rollout_record.Record) -> str:
 
 
 def _check_not_frozen(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    skips = proposal.policy.skip_frozen
-    freezes.check(ctx, proposal.plan, proposal.document.document, skips_sites=skips and proposal.way is None)
+    freezes.check(
+        ctx,
+        proposal.plan,
+        proposal.document.document,
+        skips_sites=proposal.policy.skip_frozen and proposal.way is None,
+        has_skip_option=proposal.caller.team is None,
+    )
 
 
 def _check_renames_unambiguous(_ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -58,7 +58,7 @@ def track_for_revision(ctx: context.RequestContext, revision: int) -> context.Re
         )
     if len({name for name, _ in found}) > 1:
         raise ambiguity_error(
-            [record for _, record in found], f"revision {revision} carries several releases"
+            ctx, [record for _, record in found], f"revision {revision} carries several releases"
         )
     return tracks.context_for_track(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
 
@@ -106,10 +106,20 @@ def track_for_request(ctx: context.RequestContext, application: str, revision: i
     return track_for_revision(ctx, revision) if revision else current(ctx)
 
 
-def ambiguity_error(records: list[Record], cause: str) -> errors.ConflictError:
-    """Return the error for a request that must name one of several releases."""
-    choices = (f"--revision {one.first_version.revision} for {guards.describe(one)}" for one in records)
-    return errors.ConflictError(
-        f"{cause}, so the command must name one",
-        hint=f"add --app with its application, or {', or '.join(choices)}",
-    )
+def ambiguity_error(ctx: context.RequestContext, records: list[Record], cause: str) -> errors.ConflictError:
+    """Return the error for a request that must name one of several releases. The hint has only options that work."""
+    joint, message = ctx.root.state.latest_rollout.in_progress, f"{cause}, so the command must name one"
+    if joint is not None and joint.is_system_wide and any(one.id == joint.id for one in records):
+        return errors.ConflictError(
+            message,
+            hint=f"add {_revision_option(joint)}; the other releases must wait until it has ended",
+        )
+    choices = ", or ".join(dict.fromkeys(map(_revision_option, records)))
+    owners = {one.applications[0] for one in records if len(one.applications) == 1}
+    if owners and all(track_for_application(ctx.root, name).track for name in owners):
+        choices = f"--app with its application, or {choices}"
+    return errors.ConflictError(message, hint=f"add {choices}")
+
+
+def _revision_option(record: Record) -> str:
+    return f"--revision {record.first_version.revision} for {guards.describe(record)}"

@@ -1,8 +1,10 @@
 """The stages, windows and automatic reverts of an application also protect the changes that it shares with others."""
 
+import re
+
 import pytest
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, holds
 from coordinator.mic.request import tracks
 from coordinator.mic.restarts import pending
 from tests.support import two_teams
@@ -141,3 +143,28 @@ async def test_a_joint_release_warns_of_different_windows_unless_an_option_overr
     teams = await teams_with(own)
     response = await teams.change(source("1", "1", own, region("us")), 0, dry_run=True, **options)
     assert any("its own window" in warning for warning in response["warnings"]) == has_warning
+
+
+async def test_a_freeze_that_blocks_an_abort_does_not_suggest_an_option_of_apply():
+    teams = await teams_with()
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("2", "1"))
+    revision = teams.ctx.state.version.revision
+    await teams.answer(Verb.FREEZE, holds.Freeze(seconds=1e5, site="north", message="stocktaking"))
+    code, problem = await teams.steer("abort", revision=revision)
+    assert (code, problem["hint"]) == (
+        "refused",
+        "wait until the freeze ends, or run `tiercast thaw --site north`",
+    )
+
+
+async def test_an_ambiguous_abort_during_a_migration_suggests_only_the_migration():
+    teams = await teams_with()
+    await teams.change(source("2", "1"), **NIGHT)
+    moved = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
+    assert (await teams.change(source("2", "1", moved), steps=-1, **NIGHT))["migration"]
+    code, problem = await teams.steer("abort")
+    assert (code, "--app" in problem["hint"]) == ("conflict", False)
+    (revision,) = re.findall(r"--revision (\d+)", problem["hint"])
+    assert (await teams.steer("abort", application="shop"))[0] == "refused"
+    assert (await teams.steer("abort", revision=int(revision)))[0] == ""
