@@ -207,6 +207,9 @@ def _early_starting_servers(ctx: context.RequestContext) -> dict[names.ServerId,
             owed = restarts.combine_conditions(change.conditions for change in changes)
             if owed is not None and not owed.period and any(change.revision < active for change in changes):
                 result.setdefault(server, set()).update(change.revision for change in changes)
+    for release in ctx.state.latest_rollout.owed:  # one pending change can stand for several releases
+        for server in filter(result.__contains__, release.owing):
+            result[server].add(release.own_revision)
     return {server: result[one.name] for server, one in ctx.convergence.targets.items() if one.name in result}
 
 
@@ -221,9 +224,7 @@ async def _has_failed_by_changes(
     )
     if not failed:
         return False
-    # One pending change can stand for several releases.
-    owed = (one.own_revision for one in ctx.state.latest_rollout.owed if name in one.owing)
-    for revision in sorted({entry.version.revision, *revisions, *owed}):
+    for revision in sorted({entry.version.revision, *revisions}):
         scope = await scopes.of_revision(ctx, revision)
         if scope is None or any(
             scope.servers_that_can_break_role(one, name, ctx.state.expanded) for one in failed
