@@ -384,7 +384,9 @@ async def abort_unconfirmed(ctx: context.RequestContext, proposal: request.Propo
     strictest = max(record.policy, proposal.policy, key=lambda one: one.keep)
     engine.hurry_servers(txn, affected, strictest, restarts.REVERT)
     state, text = txn.state, f"revision {record.version.revision} is not confirmed, so it is undone first"
-    predicted = undo_notes.add_abort_note(ctx, await forecast.predict_for_transaction(txn), record, state)
+    predicted = undo_notes.add_abort_note(
+        ctx, await forecast.predict_for_transaction(txn), record, state, loses_source=txn.loses_source
+    )
     response = base.Applied(state.version, state.content.digest, state.rollout, False, forecast=predicted)
     return BuiltChange(
         txn, msgspec.structs.replace(response, plan_text=forecast_text.append_forecast(text, predicted))

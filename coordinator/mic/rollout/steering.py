@@ -88,7 +88,7 @@ async def _tracks_to_steer(
             found.append((own, records))
     if len(found) > 1 and request.action in {"abort", "skip"} and not request.server:
         records = [one for _, own_records in found for one in own_records]
-        raise selection.ambiguity_error(records, "several applications have unfinished releases")
+        raise selection.ambiguity_error(ctx, records, "several applications have unfinished releases")
     return [own for own, _ in found] or [default]
 
 
@@ -294,7 +294,9 @@ async def _abort_owed(
     txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications), caller)
     await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
     await shared_windows.check_undo(txn.ctx, txn.state)
-    predicted = undo_notes.add_abort_note(ctx, await forecast.predict_for_transaction(txn), record, txn.state)
+    predicted = undo_notes.add_abort_note(
+        ctx, await forecast.predict_for_transaction(txn), record, txn.state, loses_source=txn.loses_source
+    )
     if not dry_run:
         await txn.commit()
     return predicted
@@ -348,7 +350,7 @@ async def _perform_action(
     predicted = None
     if result is State.ABORTED:
         predicted = undo_notes.add_abort_note(
-            ctx, await forecast.predict_for_transaction(txn), before, txn.state
+            ctx, await forecast.predict_for_transaction(txn), before, txn.state, loses_source=txn.loses_source
         )
     if not dry_run:
         await txn.commit()

@@ -489,6 +489,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         )
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             await undo_plans.check_freezes(ctx, document, change_plan)
+        txn.loses_source = await undo_plans.loses_source(ctx, document, ctx.state.version.revision)
         if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
@@ -555,6 +556,9 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     await undo_plans.check_freezes(ctx, document, change_plan)
     if change_plan.refusals:
         raise request.RuleViolationError(change_plan.refusals)
+    txn.loses_source = await undo_plans.loses_source(ctx, document, ctx.state.version.revision) or (
+        staged is not None and await undo_plans.loses_source(ctx, staged, running.version.revision)
+    )
     txn.record_outcome(record, outcome)
     txn.add_event(record, State.ABORTED, reason)
     revision = transaction.NewRevision(

@@ -14,11 +14,12 @@ import msgspec
 from coordinator import errors, names
 from coordinator.config import expansion, identities, release_labels
 from coordinator.config.changes import application_changes, change_summary, diff
+from coordinator.host import logs
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, track_context, tracks
 from coordinator.mic.restarts import earlier_revisions, pending
-from coordinator.mic.rollout.actions import history_entries, state_writes
+from coordinator.mic.rollout.actions import history_entries, state_writes, undo_notes
 from coordinator.mic.rollout.planning import (
     faults,
     lost_canaries,
@@ -53,6 +54,8 @@ from coordinator.support import trace_context
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry
 
+_LOG = logs.Log("mic")
+
 
 class NewRevision(msgspec.Struct, frozen=True):
     """A document that is about to become a revision."""
@@ -81,6 +84,8 @@ class Transaction:
         """The new versions of secrets that the transaction stores."""
         self.reverts_unconfirmed = False
         """Whether the transaction reverts an unconfirmed change automatically; see `returns`."""
+        self.loses_source = False
+        """Whether the transaction undoes a release with a revision that has no source files."""
         self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
@@ -641,6 +646,8 @@ class Transaction:
         unchanged_target = (commands.compare_mod(keys.TARGET, before.target_mod),)
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
+        if self.loses_source:
+            _LOG.warning(undo_notes.NO_SOURCE, revision=after.version.revision)
         plan.clear_cache(ctx)
         scopes.cache_differences(ctx, self._differences)
         for name, latest in after.tracks.items():

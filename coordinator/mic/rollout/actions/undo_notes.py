@@ -15,14 +15,25 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
 from coordinator.support import wording
 
-UNDO = "undo"
+UNDO, SOURCE = "undo", "source"
 MESSAGE_CHARACTERS = 60
+NO_SOURCE = (
+    "the undo cannot be written into the source files, so a revision has none; "
+    "apply your complete source again, without the undone change"
+)
 
 
 def add_abort_note(
-    ctx: context.RequestContext, predicted: forecast.Forecast, record: Record, after: mic_state.State
+    ctx: context.RequestContext,
+    predicted: forecast.Forecast,
+    record: Record,
+    after: mic_state.State,
+    *,
+    loses_source: bool = False,
 ) -> forecast.Forecast:
-    """Add the note for an abort that leads to the state `after`."""
+    """Add the notes for an abort that leads to the state `after`."""
+    if loses_source:
+        predicted = _with_note(predicted, NO_SOURCE, SOURCE)
     if record.migration is not None:
         return predicted
     previous = ctx.state.records.get(record.previous.revision)
@@ -165,5 +176,5 @@ def _describe(revision: int, author: str, message: str) -> str:
     return f"revision {revision} by {author}" + (f" ({message[:MESSAGE_CHARACTERS]})" if message else "")
 
 
-def _with_note(predicted: forecast.Forecast, text: str) -> forecast.Forecast:
-    return msgspec.structs.replace(predicted, notes=(forecast.Note(UNDO, text), *predicted.notes))
+def _with_note(predicted: forecast.Forecast, text: str, kind: str = UNDO) -> forecast.Forecast:
+    return msgspec.structs.replace(predicted, notes=(forecast.Note(kind, text), *predicted.notes))

@@ -7,7 +7,7 @@ import msgspec
 from coordinator import errors
 from coordinator.config import expansion
 from coordinator.config.changes import application_changes, transition
-from coordinator.mic.config import document_source, plan
+from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.rollout.planning import withdrawn_changes
@@ -35,6 +35,18 @@ async def plan_undo(
                 document, overtaking.with_former_site_names, ctx, document
             )
     return document, await plan.plan(ctx, document, restored=restored)
+
+
+async def loses_source(
+    ctx: context.RequestContext, document: document_source.Prepared, replaced: int
+) -> bool:
+    """Return whether the document of an undo lacks source files, although the revision `replaced` has them. The return to
+    a stored revision loses nothing, because it brings back whatever files that revision had.
+    """
+    is_stored = any(one.digest == document.digest for one in ctx.state.records.values())
+    if is_stored or kept_source.is_source(document.texts):
+        return False
+    return kept_source.is_source(await kept_source.files_of_revision(ctx, replaced))
 
 
 def can_migrate(ctx: context.RequestContext) -> bool:

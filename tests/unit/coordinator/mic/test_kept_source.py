@@ -228,3 +228,24 @@ async def test_an_urgent_edit_that_cannot_be_merged_into_the_active_source_is_an
     applied = await system.apply(msgspec.json.encode(inlined).decode(), urgent=True)
     assert system.state.document.roles["web1"].params["environment"] == {"GREETING": "v1", "TAX": "9%"}
     assert any("will have no source files" in warning for warning in applied["warnings"])
+
+
+@pytest.mark.parametrize("is_separable", [True, False])
+async def test_an_abort_warns_if_it_loses_the_source(is_separable):
+    system = await System().begin()
+    await system.apply(source(note="v1", greeting="{var:note}"))
+    await system.settle()
+    content = system.state.content
+    ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
+    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    await system.apply(source(note="v2", greeting="{var:note}"), auto_revert=True)
+    fix = msgspec.json.decode(
+        source(note="v2", greeting="{var:note}") if is_separable else source(greeting="v2")
+    )
+    fix["roles"]["web1"]["params"]["environment"]["TAX"] = "9%"
+    await system.apply(msgspec.json.encode(fix).decode(), urgent=True)
+    for dry_run in (True, False):
+        view = await system.ask(base.Verb.STEER, stages.Steer(action="abort", any_kind=True, dry_run=dry_run))
+        assert [note["kind"] for note in view["forecast"]["notes"]].count("source") == (not is_separable)
+    assert system.state.document.roles["web1"].params["environment"] == {"GREETING": "v1", "TAX": "9%"}
+    assert (model.SOURCE_SCHEMA in await system.text()) == is_separable
