@@ -46,6 +46,15 @@ class ConfirmationStart(msgspec.Struct, frozen=True, array_like=True):
     """The time of acceptance, in seconds on the monotonic clock."""
 
 
+class ConfirmationDeadline(msgspec.Struct, frozen=True, array_like=True):
+    """The time by which a server must leave the unconfirmed revisions after `previous`, up to `newest`."""
+
+    previous: names.Version
+    newest: names.Version
+    at: float
+    """The time in seconds on the monotonic clock of the boot that `ConfirmationStart` names."""
+
+
 class KeptApplications(msgspec.Struct, frozen=True, array_like=True):
     """The revision that some applications run. The other fields are those of `KeptRevision`."""
 
@@ -77,6 +86,8 @@ class KeptRevision(msgspec.Struct, frozen=True, array_like=True):
     """The applications other than `default`, which the fields above describe."""
     owners: Mapping[names.RoleName, str] = {}
     """The application of each role of the server, by the role's identity. The active document may lack the role."""
+    undone: tuple[ConfirmationDeadline, ...] = ()
+    """The deadlines of the unconfirmed revisions that the coordinator has undone, and that the server may still run."""
 
 
 def running_revision(

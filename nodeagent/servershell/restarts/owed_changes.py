@@ -107,7 +107,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         target = self.target
         if target.restart_policy is not None and self.timer.overdue_return(self.runs):
             # The coordinator has queued the later change, and does not know of this deadline.
-            unqueued = msgspec.structs.replace(target.restart_policy, queued=())
+            unqueued = msgspec.structs.replace(target.restart_policy, queued=(), queued_ranges=b"")
             target = msgspec.structs.replace(target, window=unqueued)
         return msgspec.structs.replace(self, target=target, desired=names.Version(version.generation, fix))
 

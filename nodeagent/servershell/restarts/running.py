@@ -230,7 +230,8 @@ class RevisionTracker:
             effective.KeptApplications(tuple(group), *state) for state, group in groups.items() if group
         )
         before = self._kept
-        self._kept = effective.KeptRevision(newest.serial, *next(iter(groups)), parts, self.documents.owners)
+        owners, undone = self.documents.owners, self.revert_timer.undone_deadlines(newest)
+        self._kept = effective.KeptRevision(newest.serial, *next(iter(groups)), parts, owners, undone)
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:

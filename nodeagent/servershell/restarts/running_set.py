@@ -94,6 +94,7 @@ class RevisionTrackers:
             return
         self.documents.owners = kept.owners
         self.default.restore(kept, stored_body)
+        self.default.revert_timer.restore(kept.undone)
         for part in kept.applications:
             record = effective.KeptRevision(
                 kept.under, part.signed, part.runs, part.roles_from, part.is_guess
@@ -119,6 +120,7 @@ class RevisionTrackers:
         timer_starts = target is not None and self.default.revert_timer.update(target.content, now)
         while self._start_due_revisions(own, now):
             pass
+        self.default.revert_timer.forget_before(self.oldest.version)
         self._verifier.in_use = frozenset(self.digests.values())
         named = () if target is None else (target.content.active, *effective.other_revisions(target.content))
         self.documents.retain_only(self._verifier.in_use.union(pointer.digest for pointer in named))

@@ -1,13 +1,16 @@
 """The time of an unconfirmed revision on one server, on clocks that jump and over restarts."""
 
+import msgspec
 import pytest
 
 from coordinator import names
 from coordinator.hop import ledger
 from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective, objects
-from nodeagent.servershell.restarts import revert_timer
+from coordinator.propagation.protocol import effective, id_ranges, objects, restarts
+from nodeagent.servershell.restarts import owed_changes, revert_timer
+from tests.security import cluster
 from tests.simulation import disk
+from tests.unit.nodeagent.servershell import application_server
 
 PREVIOUS = objects.RevisionPointer(4, names.Digest("a" * 64), 10)
 
@@ -61,3 +64,48 @@ def test_the_ledger_keeps_when_it_began_and_a_damaged_file_says_nothing() -> Non
     assert ledger.ConfigCache(files).unconfirmed_accepted_at() == began
     files.files[ledger.UNCONFIRMED] = files.files[ledger.UNCONFIRMED][:-1] + b"?"
     assert ledger.ConfigCache(files).unconfirmed_accepted_at() is None
+
+
+def undo(revision: int) -> objects.Target:
+    change = objects.PendingChange(revision, objects.RestartConditions(keep=1, kind=restarts.REVERT))
+    policy = objects.RestartPolicy("", pending=(change,))
+    return msgspec.structs.replace(target(revision, None, seq=revision), window=policy)
+
+
+@pytest.mark.parametrize(("machine", "deadline"), [("boot 1", 160.0), ("boot 2", None)])
+def test_the_deadline_of_an_undone_revision_survives_a_restart(machine: str, deadline: float | None) -> None:
+    before, runs = revert_timer.RevertTimer(None), target().version
+    before.update(target(), 100.0)
+    again = revert_timer.RevertTimer(mirror.SignedTarget(b"", undo(6)))
+    again.resume(undo(6), effective.ConfirmationStart(runs, "boot 1", 100.0), machine)
+    again.restore(before.undone_deadlines(undo(6)))
+    again.update(undo(6), 120.0)
+    assert (again.deadline, bool(again.overdue_return(runs))) == (deadline, deadline is None)
+    again.poll_expired(160.0)
+    assert again.overdue_return(runs) == PREVIOUS.revision
+    again.forget_before(undo(6).version)
+    assert again.undone_deadlines(undo(6)) == ()
+
+
+def test_a_second_undo_keeps_the_deadline_of_the_first() -> None:
+    timer = revert_timer.RevertTimer(None)
+    second = msgspec.structs.replace(target(7, seq=7), unconfirmed=objects.Unconfirmed(undo(6).active, 600.0))
+    for now, one in enumerate((target(), undo(6), second, undo(8)), 100):
+        timer.update(one, now)
+    assert timer.poll_expired(160.0)
+    assert timer.overdue_return(target().version) == PREVIOUS.revision
+
+
+def test_an_overdue_undo_leaves_the_queue_of_a_later_change_at_any_size() -> None:
+    timer, body = revert_timer.RevertTimer(None), application_server.document()
+    later = objects.PendingChange(7, objects.RestartConditions(keep=1))
+    changes = (restarts.with_servers(one, ["n1"], ["n1"]) for one in (*undo(6).restart_policy.pending, later))
+    own = cluster.Cluster().own("n1").admissions[cluster.sid("n1")].content
+    policy = objects.RestartPolicy(
+        "", pending=tuple(changes), queued_ranges=id_ranges.encode([own.server_id], ())
+    )
+    newest = msgspec.structs.replace(undo(7), window=policy)
+    timer.update(target(), 100.0)
+    timer.update(newest, 170.0)
+    switch = owed_changes.RevisionSwitch(newest, body, target().version, newest.version, 0, timer)
+    assert not switch.for_next_start(own, undo(6).version).target.restart_policy.is_queued(own.server_id)
