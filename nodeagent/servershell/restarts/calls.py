@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import names
 from coordinator.config import expansion, references
 
 
@@ -40,16 +39,21 @@ def following_applications(positions: Mapping[str, Position]) -> set[str]:
     return result
 
 
-def _calls(positions: Mapping[str, Position]) -> Iterator[tuple[names.RoleName, str, tuple[str, str]]]:
+def _calls(positions: Mapping[str, Position]) -> Iterator[tuple[expansion.PlacedRole, str, tuple[str, str]]]:
     """Yield each caller with its reference, and the applications of the caller and the callee."""
     owners = {role.name: name for name, one in positions.items() for role in one.roles}
     for name, one in positions.items():
         for role in one.roles:
             for reference in role.references:
                 if (other := owners.get(references.role_of(reference), name)) != name:
-                    yield role.name, reference, (name, other)
+                    yield role, reference, (name, other)
 
 
-def _value(document: expansion.Expanded, caller: names.RoleName, reference: str) -> str | None:
-    placed = document.roles.get(caller)
-    return None if placed is None else placed.references.get(reference)
+def _value(document: expansion.Expanded, caller: expansion.PlacedRole, reference: str) -> str | None:
+    """Return the value of a reference, or None if the caller does not run on this server in the document. Otherwise, a team
+    could start another team's waiting change by enabling or moving a caller.
+    """
+    placed = document.roles.get(caller.name)
+    if placed is None or not placed.running or placed.server != caller.server:
+        return None
+    return placed.references.get(reference)
