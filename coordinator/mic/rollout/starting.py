@@ -325,7 +325,8 @@ async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.
     returns. Raises `ConflictError` if that revision belongs to a migration, whose undo takes several steps itself.
     """
     record, policy, prepares = proposal.running, proposal.policy, proposal.request.prepare_only
-    if record is None or not record.awaits_confirmation or proposal.is_unchanged or not proposal.ends_rollout:
+    is_ended = proposal.ends_rollout or (proposal.request.is_rollback and not proposal.passes)
+    if record is None or not record.awaits_confirmation or proposal.is_unchanged or not is_ended:
         return False
     if record.migration is not None:
         is_delayed = policy.stages or policy.window or policy.skip_frozen

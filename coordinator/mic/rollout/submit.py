@@ -172,12 +172,19 @@ async def _start_change(
 async def _undo_before(caller: context.Caller, part: routing.ReleasePart) -> starting.BuiltChange | None:
     """Return the undo of the unconfirmed revision that a change replaces, if the change needs one."""
     record = part.ctx.state.latest_rollout.in_progress
-    if not (part.change.options.replace and record is not None and record.awaits_confirmation):
+    may_replace = part.change.options.replace or part.change.is_rollback
+    if not (may_replace and record is not None and record.awaits_confirmation):
         return None
     proposal = await proposing.propose(part.ctx, caller, part.change, part.document)
     team_limits.check_proposal(part.ctx, proposal)
-    is_needed = await starting.must_abort_unconfirmed(part.ctx, proposal)
-    return await starting.abort_unconfirmed(part.ctx, proposal) if is_needed else None
+    if not await starting.must_abort_unconfirmed(part.ctx, proposal):
+        return None
+    if not part.change.options.replace:
+        try:
+            guards.check_not_frozen(part.ctx, proposal)
+        except errors.RefusedError:
+            return None  # the undo would pass the freeze, so the guards must see the rollback itself
+    return await starting.abort_unconfirmed(part.ctx, proposal)
 
 
 def _as_dry_run(part: routing.ReleasePart) -> routing.ReleasePart:

@@ -287,7 +287,8 @@ def describe(record: rollout_record.Record) -> str:
     return f"the {subject} by {record.author}" + (f" ({record.message})" if record.message else "")
 
 
-def _check_not_frozen(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def check_not_frozen(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a change that would alter a frozen site."""
     freezes.check(
         ctx,
         proposal.plan,
@@ -384,7 +385,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_check_artifacts_exist),
     Guard(_check_no_rollout_running, in_plan="waits"),
     Guard(_check_withdrawal_is_intended, in_plan="waits", even_if_unchanged=True),
-    Guard(_check_not_frozen, in_plan="frozen"),
+    Guard(check_not_frozen, in_plan="frozen"),
     Guard(_check_renames_unambiguous),
     Guard(_check_removals_not_renames, in_plan=renames.RULE),
     Guard(_check_change_rules, in_plan=""),

@@ -63,11 +63,21 @@ def unconfirmed(records, now):
         if not request.option("confirm") or request.confirmed_at < math.inf:
             continue
         later = [one for one in requests if one.number > request.number]
+        if later and _rolls_back(later[0], request):
+            later = later[1:]
         for run in records.running():
             settings = [name for name, value in run.settings.items() if value == request.number]
             is_running = settings and run.program != "report" and run.stopped_at > now
             if is_running and not any(_asks_again(one, run, settings[0]) for one in later):
                 yield request, run
+
+
+def _rolls_back(following, request):
+    """Return whether the next request is a rollback that certainly leaves the unconfirmed change. With `--replace`, the
+    change may be a migration, whose undo takes several steps.
+    """
+    is_in_time = following.at < request.at + int(request.option("confirm").removesuffix("s"))
+    return following.kind == "rollback" and is_in_time and not {"--to", "--replace"} & {*following.words}
 
 
 def _asks_again(request, run, setting):
