@@ -157,6 +157,7 @@ async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:
                         tracks.context_for_change(ctx, stored.applications), record, decision
                     )
                     return
+        txn.renew_hold_ranges()
         if txn.state is not txn.ctx.state:
             await txn.commit()
 

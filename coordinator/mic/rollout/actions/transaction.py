@@ -181,6 +181,16 @@ class Transaction:
     def end_owed(self, record: rollout_record.Record) -> None:
         self.set_owed(tuple(one for one in self.state.latest_rollout.owed if one.id != record.id))
 
+    def renew_hold_ranges(self) -> None:
+        """Encode a large hold of the owed releases again, because its ranges may cover a server that has enrolled since.
+        The controller does that for a rollout in progress.
+        """
+        latest, restart_policy = self.state.latest_rollout, self.target.restart_policy
+        if restart_policy is None or not restart_policy.hold.ranges or latest.in_progress is not None:
+            return
+        if any(record.is_halted for record in latest.owed):
+            self.change_restart_policy(hold=owed_releases.required_hold(self.ctx, self.state))
+
     def _hold_halted_release_servers(self) -> None:
         """Hold back the servers that owe a paused or stopped release. Only a pending change can be held."""
         if (hold := owed_releases.required_hold(self.ctx, self.state)) == objects.HeldServers():

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import applications, expansion, replica_sets, topology
+from coordinator.config import applications, expansion, model, replica_sets, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, server_lists
@@ -120,6 +120,8 @@ class _SchedulingPass:
             if owing[server].conditions.keep and server not in restart_policy.exempt
         }
         self._reasons = {server: restarts.wait_reason(self._acks[server]) for server in self._owing}
+        self._removed_sites: dict[names.ServerId, model.Document] = {}
+        """For each server of a removed site, the document that it runs, which still has the site's time zone."""
         self._due = {server for server in self._owing if self._waits_only_for_replicas(server)}
         self._degraded = _degraded_sites(self._view) if self._owing else set()
         self._unseen = (
@@ -138,7 +140,7 @@ class _SchedulingPass:
         entry, owed, document = (
             self._view.targets[server],
             self._owing[server].conditions,
-            self._state.document,
+            self._removed_sites.get(server, self._state.document),
         )
         situation = restart_gate.situation(self._restart_policy, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
@@ -162,6 +164,8 @@ class _SchedulingPass:
                 stops = _stopped_replicas(self._ctx, self._state, entry.name, current, wanted)
                 if replica_sets.is_losing_replica(current, wanted, entry.name):
                     self._losing.add(server)
+                if entry.site not in self._state.document.sites:
+                    self._removed_sites[server] = current.document
                 self._restarts[server] = restart_gate.Restart(entry.name, entry.site, owed.conditions, stops)
                 self._guarded[server] = self._relay_protected_sets(self._restarts[server], wanted)
         sets = {name for restart in self._restarts.values() for _, name in restart.stops}

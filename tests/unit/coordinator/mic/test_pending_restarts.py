@@ -272,3 +272,58 @@ async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenanc
     )
     await chain.run(60)
     assert (chain.versions().split()[3], chain.record.state) == ("v2", "done")
+
+
+async def test_a_server_that_enrols_after_a_large_hold_was_encoded_is_not_held(chain, monkeypatch):
+    def with_newcomer(plain):
+        plain["servers"]["a3"] = {"interfaces": {"lan": "10.2.0.13"}}
+        plain["structure"]["a"]["a3"] = []
+
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    await chain.set_line("b", is_up=False)
+    release = (await chain.change(document("v2", change=with_newcomer), 10, window=NIGHT))["version"][1]
+    await chain.at_utc(13)
+    await chain.at_utc(21)
+    assert (await chain.steer("pause", revision=release))[0] == ""
+    await chain.run(4)
+    held = set(filter(chain.target.restart_policy.hold.halts, chain.ctx.convergence.targets))
+    assert held == {chain.agents[name].id for name in ("b1", "b2")}
+    newcomer = await chain.world.enroll(chain.mic, "a3")
+    txn = transaction.Transaction(chain.ctx, None)  # the IDs are random, so the test arranges the coincidence
+    txn.change_restart_policy(
+        hold=objects.HeldServers.select({*held, newcomer}, dict.fromkeys(chain.ctx.convergence.targets, True))
+    )
+    await txn.commit()
+    await chain.run(4)
+    assert set(filter(chain.target.restart_policy.hold.halts, chain.ctx.convergence.targets)) == held
+
+
+async def test_the_queue_reads_the_window_of_a_removed_site_in_its_time_zone(chain):
+    def without_tokyo(plain):
+        del plain["sites"]["d"]
+        for server, roles in plain["structure"].pop("d").items():
+            del plain["servers"][server]
+            for role in roles:
+                del plain["roles"][role]
+
+    await chain.change(document("v2", change=without_tokyo), window=NIGHT, keep=1, allow_removals=2)
+    for _ in range(3):  # the simulated agents cannot read a document that lacks them
+        await chain.reconcile()
+    owing, server = pending.restarts_by_server(chain.ctx), chain.agents["d2"].id
+    queue = restart_queue._SchedulingPass(chain.ctx, chain.ctx.state, chain.target.restart_policy, owing)
+    queue._due.add(server)
+    await queue.prepare()
+    hours = (3, 12)  # it is 23:00 first in Tokyo, and then in UTC
+    assert [queue._is_unblocked(server, chain.world.clock.wall() + one * 3600) for one in hours] == [
+        True,
+        False,
+    ]
+
+
+async def test_a_freeze_blocks_the_rollback_of_an_unconfirmed_change(chain):
+    await chain.change(document("v2"), 30, keep=1, confirm_s=600.0)
+    assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=3600, site="b", message="stocktaking")))[
+        0
+    ] == ""
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(keep=1)))[0] == "refused"
+    assert chain.target.unconfirmed is not None
