@@ -5,7 +5,7 @@ import signal
 
 from nodeagent.supervision import secret_cache
 from tests.simulation.chain import records, registry, servers
-from tests.simulation.chain.actions import remote, secrets
+from tests.simulation.chain.actions import coordinators, remote, secrets
 from tests.simulation.linux.kernel import KERNEL
 
 NOTICE_S = 60.0
@@ -71,6 +71,7 @@ def clone_disk(world, server, place):
     original = world.servers[server]
     if not (_is_calm(world, server) and _is_connected(world, server)):
         return
+    was_rotating = coordinators.may_be_rotating_ca(world)
     copy, started = _copy_of(world, original, place), remote.install(0.1)
     pins = secret_cache.Cache(copy.directory).pins()
     copy.enable()
@@ -84,6 +85,8 @@ def clone_disk(world, server, place):
     is_reported = world.wait_for(NOTICE_S, lambda: _is_reported(world, copy), 5.0)
     world.wait(35.0)  # the copy tries again
     if _is_connected(world, server):
+        if not is_reported and was_rotating and not coordinators.may_be_rotating_ca(world):
+            is_reported = world.records.excuse("P4: a CA rotation has locked it out")
         _require(is_reported, f"the status does not report the clone of {server}")
         _require(not started[copy.name], f"a command for {server} ran on its clone")
         _require(secret_cache.Cache(copy.directory).pins() <= pins, f"the clone of {server} got a secret")

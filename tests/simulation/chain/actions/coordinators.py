@@ -83,6 +83,7 @@ def rotate_keys(world, what):
     began_at = KERNEL.now
     if run_on_active(world, "server", f"rotate-{what}")[0] is None:
         return
+    world.notes[f"rotated {what}"] = True
     backups.back_up(world)
     for server in world.servers.values() if what == "ca" else ():
         vars(server).pop("join_words", None)  # unused join tokens have become invalid
@@ -100,6 +101,10 @@ def rotate_keys(world, what):
 def _unfinished_rotation(world):
     shown = run_on_active(world, "server", "rotation")[1]
     return [] if NO_ROTATION in shown else [shown or "no coordinator is active"]
+
+
+def may_be_rotating_ca(world):
+    return "rotated ca" in world.notes and bool(_unfinished_rotation(world))
 
 
 @registry.action(weight=0)
