@@ -439,6 +439,22 @@ async def test_a_team_releases_in_the_window_that_a_change_of_the_platform_waits
     )
 
 
+async def test_a_team_cannot_bring_back_a_call_to_make_the_shop_follow_it_to_a_waiting_port():
+    def shop(port):
+        return settings(shop={"templates": {"shop": {"params": {"ready": {"tcp": port}}}}})
+
+    caller = template(params={"environment": {"SHOP": "{port:shop}"}})
+    teams = await teams_with(shop(9000), settings(signs=caller))
+    await teams.change(source("2", "1", shop(9000), settings(signs=caller)), **NIGHT)
+    await teams.succeed(*apply(section("1")))
+    await teams.change(source("2", "1", shop(9001)), **NIGHT)
+    assert "{port:" in await teams.refuse(*apply(section("1", caller)))
+    await teams.succeed(*apply(section("2")))
+
+    await teams.open_windows("shop", seconds=40)
+    await teams.succeed(*apply(section("2", caller)))
+
+
 async def test_a_team_cannot_undo_a_change_of_its_grant_that_an_offline_branch_owes():
     teams = await teams_with({"grants": {"signs": {"users": ["signs", "kiosk"]}}})
     teams.servers["south-a"].is_online = False

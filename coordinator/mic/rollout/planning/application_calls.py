@@ -64,7 +64,12 @@ class _ValuesByDocument(dict[names.Digest, _Values]):
 
 def in_state(ctx: context.RequestContext, state: mic_state.State) -> Iterator[Call]:
     """Yield the calls in the active document of `state`."""
-    known, active = tracks.application_names(ctx.root.state), state.expanded
+    return in_document(ctx, state.expanded)
+
+
+def in_document(ctx: context.RequestContext, active: expansion.Expanded) -> Iterator[Call]:
+    """Yield the calls that there are while a document is active."""
+    known = tracks.application_names(ctx.root.state)
     servers = {entry.name: server for server, entry in ctx.convergence.targets.items()} if known else {}
 
     def side_of(placed: expansion.PlacedRole | None) -> Side | None:

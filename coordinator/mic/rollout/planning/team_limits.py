@@ -7,13 +7,22 @@ Invariants of a team's transaction:
 - It runs on the application's own track, and its revisions change only the application's section.
 - It neither ends, pauses nor resumes a foreign release, and it keeps a revision that an administrator has prepared.
 - No server starts a foreign change outside its window, or although its release is halted.
+- No server of another application follows the team's programs to a waiting address or port.
 """
 
 from collections.abc import Collection, Iterable
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
-from coordinator.config import application_parts, applications, expansion, grants, model, secret_references
+from coordinator.config import (
+    application_parts,
+    applications,
+    expansion,
+    grants,
+    model,
+    references,
+    secret_references,
+)
 from coordinator.config.changes import diff
 from coordinator.domains import sso
 from coordinator.mic.config import active_grants, document_source, plan, secret_pins, section_history
@@ -21,6 +30,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout.planning import (
+    application_calls,
     conditions,
     guards,
     platform_waits,
@@ -143,6 +153,7 @@ async def check_automatic_revert(
     for document in documents:
         try:
             await _changed_sections(ctx, frozenset((ctx.track,)), document)
+            await _check_added_calls(ctx, frozenset((ctx.track,)), document)
         except errors.NotAllowedError:
             raise errors.RefusedError(
                 f"the earlier section of {ctx.track} does not fit its grant or the rest of the active document"
@@ -154,6 +165,30 @@ async def _check_document(
 ) -> None:
     await _check_size(team, document, await _changed_sections(ctx, team.applications, document))
     await _check_no_sso_secret(ctx, team, document)
+    await _check_added_calls(ctx, team.applications, document)
+
+
+async def _check_added_calls(
+    ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
+) -> None:
+    """Raise `NotAllowedError` if a document brings back a call that another application still runs with an earlier value.
+    The team's side would start with the new value, and the other side would follow it outside its window.
+    """
+    root = ctx.root
+    if not pending.has_pending_restarts(root) or not references.may_be_in_body(document.body):
+        return
+
+    def identity(call: application_calls.Call) -> object:
+        return call.reference, *((one.placed.name, one.server, one.placed.running) for one in call.sides)
+
+    known = set(map(identity, application_calls.in_state(root, root.state)))
+    expanded = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
+    for call in (one for one in application_calls.in_document(root, expanded) if identity(one) not in known):
+        for side in (one for one in call.sides if one.application not in own):
+            restart = pending.restart_of(side.ctx, side.server)
+            if restart and restart.conditions.period and await application_calls.may_lack_value(call, side):
+                cause = f"it would hurry {side.placed.name}, which waits for its window to switch {{{call.reference}}}"
+                raise deploy_rules.refusal(own, cause, _WAIT)
 
 
 async def _changed_sections(
