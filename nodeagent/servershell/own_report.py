@@ -40,6 +40,7 @@ class PeerInfoProvider:
             max(parts.values(), key=lambda part: bool(part.reason)),
             running={role: pins for part in parts.values() for role, pins in part.running.items()},
             wanted=tuple(sorted({pin for part in parts.values() for pin in part.wanted})),
+            calls=frozenset(side for one in revisions.values() for side in one.settled_calls(own)),
         )
         return {"": whole, **parts} if len(parts) > 1 else {"": whole}
 

@@ -215,6 +215,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The applications that take part in the release, or nothing for the whole system."""
     changes_shared_part: bool = False
     """Whether the release changes the document outside the sections of its applications."""
+    switches_calls: bool = False
+    """Whether two applications on different servers of a site must switch to a new address or port together."""
+
+    @property
+    def finishes_begun_sites(self) -> bool:
+        """Whether a site that has begun the rollout finishes it during a pause."""
+        return self.policy.by_site or self.switches_calls
 
     @property
     def is_system_wide(self) -> bool:

@@ -1,10 +1,13 @@
-"""The report with which the servers of a site that share a secret coordinate its rotation."""
+"""The report with which the servers of a site coordinate the rotation of a secret, or a new address or port."""
 
 from collections.abc import Mapping
 
 import msgspec
 
 from coordinator import names
+
+CallSide = tuple[names.RoleName, str, str]
+"""A caller or a callee, a reference such as `port:shop`, and the value of that reference."""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -25,3 +28,5 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     """Whether a program with `restart_when` has yet to agree to the restart."""
     invites: bool = False
     """Whether the server waits only for its partners. They then treat their own windows as open."""
+    calls: frozenset[CallSide] = frozenset()
+    """The sides of calls between applications that run on the server, and that keep their value in their next revision."""

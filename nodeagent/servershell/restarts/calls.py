@@ -1,16 +1,22 @@
-"""Keeps a caller and its callee on one address and port, if they run on this server and belong to different applications.
+"""Keeps a caller and its callee on one address and port, if they run at one site and belong to different applications.
 The module is pure.
 
 The coordinator gives both the same window, but one of them can still switch first, for example to follow a shared secret or
 because its stage has begun. The other application then no longer waits for its window. The rule depends only on the
 documents, so it also holds while the site is offline and after a restart of the agent.
+
+A side on another server is a partner, like another user of a secret (`rotation`), and reports its value when it is asked.
+Such a call counts only while both roles stay on their servers, because a role that starts on another server need not have
+waited for the new value.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator.config import expansion, references
+from coordinator import names
+from coordinator.config import expansion, references, topology
+from coordinator.propagation.protocol import rotation_progress
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -20,6 +26,75 @@ class Position(msgspec.Struct, frozen=True):
     """The roles that the application runs on this server."""
     current: expansion.Expanded
     desired: expansion.Expanded
+
+
+class _RemoteCall(msgspec.Struct, frozen=True):
+    """A call between a role of this server and another application's role on another server of the site."""
+
+    own_role: names.RoleName
+    other_role: names.RoleName
+    other_server: names.ServerName
+    reference: str
+
+
+def settled_sides(
+    current: expansion.Expanded, desired: expansion.Expanded, server: names.ServerName
+) -> set[rotation_progress.CallSide]:
+    """Return what an application with these two excerpts reports to its partners; see `Progress.calls`."""
+    return {
+        (call.own_role, call.reference, old)
+        for call, old, new in _remote_values(current, desired, server)
+        if old == new
+    }
+
+
+class AwaitedCalls(msgspec.Struct, frozen=True):
+    """The calls to and from other servers whose value one switch changes."""
+
+    partners: Mapping[names.ServerName, str]
+    """The address at which each of those servers listens once it has switched."""
+    switched_sides: frozenset[rotation_progress.CallSide]
+    """What those servers report once they have switched."""
+
+    def must_follow(self, reported: Collection[rotation_progress.CallSide]) -> bool:
+        """Return whether the other side of a call has switched."""
+        return not self.switched_sides.isdisjoint(reported)
+
+
+def for_switch(
+    current: expansion.Expanded, desired: expansion.Expanded, server: names.ServerName
+) -> AwaitedCalls:
+    """Return the calls whose value changes when an application switches between two of its excerpts."""
+    partners, sides = {}, set()
+    for call, old, new in _remote_values(current, desired, server):
+        if old != new and (placement := topology.placement_of(desired.document, call.other_server)):
+            partners[call.other_server] = placement.control_address
+            sides.add((call.other_role, call.reference, new))
+    return AwaitedCalls(partners, frozenset(sides))
+
+
+def _remote_values(
+    current: expansion.Expanded, desired: expansion.Expanded, server: names.ServerName
+) -> Iterator[tuple[_RemoteCall, str, str]]:
+    """Yield each call that both excerpts have, with its value in each of them."""
+    before = dict(_remote_calls(current, server))
+    for call, value in _remote_calls(desired, server) if before else ():
+        if call in before:
+            yield call, before[call], value
+
+
+def _remote_calls(excerpt: expansion.Expanded, server: names.ServerName) -> Iterator[tuple[_RemoteCall, str]]:
+    """In an application's excerpt, `by_server` has only the application's roles, whereas `roles` has all."""
+    members = {role.name for hosted in excerpt.by_server.values() for role in hosted}
+    for caller in excerpt.roles.values():
+        for reference, value in caller.references.items() if caller.running else ():
+            callee = excerpt.roles.get(references.role_of(reference))
+            if callee is None or not callee.running or callee.site != caller.site:
+                continue
+            own, other = (caller, callee) if caller.server == server else (callee, caller)
+            if own.server == server != other.server and own.name in members and other.name not in members:
+                assert other.server is not None
+                yield _RemoteCall(own.name, other.name, other.server, reference), value
 
 
 def following_applications(positions: Mapping[str, Position]) -> set[str]:

@@ -16,7 +16,7 @@ from coordinator import limits, names
 from coordinator.config import maintenance_windows, rollout_settings
 from coordinator.propagation import restart_gate
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import messages, objects, rotation_progress
 from nodeagent.servershell.restarts import planning, postponement, rotation
 
 READ_S = 1.0
@@ -115,7 +115,9 @@ class PendingRestart:
             self._open_until, self._is_late = -math.inf, False
         if wanted is None:
             self._postponement = postponement.Postponement()
-        self._partners.set_rotation(None if wanted is None else wanted.rotation)
+            self._partners.set_rotation(None)
+        else:
+            self._partners.set_rotation(wanted.rotation, wanted.call_partners)
         self._give_up_turn()
         self.schedule, self.wait = wanted, None
         self.state, self.deadline = (State.IDLE, None) if wanted is None else (State.UNCHECKED, now)
@@ -318,6 +320,11 @@ class PendingRestart:
         self._partners.record_reports(reports, now)
         if self.schedule is not None and not self.is_undecided:
             self._advance(self.schedule, now)
+
+    @property
+    def reported_calls(self) -> frozenset[rotation_progress.CallSide]:
+        """See `Partners.reported_calls`."""
+        return self._partners.reported_calls
 
     def progress(self, base: rotation.Progress) -> rotation.Progress:
         """Add to this server's report why its revision is waiting."""

@@ -57,9 +57,16 @@ class Report(State, frozen=True):
     """The state of each application, if the server has several."""
 
     def state_for(self, application: str) -> State:
-        """Return the state of an application, or of the whole server if `application` is empty."""
+        """Return the state of an application, or of the whole server if `application` is empty. Only the state of the
+        whole server is sent with the calls, although they concern every application.
+        """
         default = self.applications.get(applications.DEFAULT, self)
-        return self.applications.get(application, default) if application else self
+        state = self.applications.get(application, default) if application else self
+        if state.progress is None or self.progress is None or not self.progress.calls:
+            return state
+        return msgspec.structs.replace(
+            state, progress=msgspec.structs.replace(state.progress, calls=self.progress.calls)
+        )
 
 
 class PackageRequest(msgspec.Struct, frozen=True, array_like=True):

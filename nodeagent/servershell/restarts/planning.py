@@ -60,6 +60,8 @@ class Schedule(msgspec.Struct, frozen=True):
     """The secrets that the server must switch together with other servers of its site."""
     has_several_relays: bool = False
     """Whether another server can move to a different relay, during or because of this change."""
+    call_partners: Mapping[names.ServerName, str] = {}
+    """The addresses of the servers whose switch to a new address or port ends the wait for the window; see `calls`."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -110,6 +112,7 @@ def schedule(
     *,
     is_cut_off: bool = False,
     stock: Container[str] | None = None,
+    call_partners: Mapping[names.ServerName, str] | None = None,
 ) -> Schedule | None:
     """Return when this server may make a switch that has the conditions `owed`. Return None if the server may switch
     immediately, because none of its roles changes, or because it runs no role and shares no rotated secret.
@@ -148,6 +151,7 @@ def schedule(
         is_overdue=owed.overdue,
         checks=() if owed.forced else postponement.checks(current, (role for role, _ in changing)),
         rotation=rotation,
+        call_partners=call_partners or {},
     )
     return _with_turn_and_permit(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
 

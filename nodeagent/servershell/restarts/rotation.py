@@ -9,6 +9,8 @@ coordinator is not involved, so these rules also hold at a site that is offline:
 - As soon as one partner uses the new version, the others follow, whatever their window, freeze or rollout says. They
   still restart one at a time.
 - A server that has missed a rotation follows its partners to that rotation's revision, even if the next one is waiting.
+
+The server of the other side of a call is asked together with these partners; see `calls`.
 """
 
 import math
@@ -132,23 +134,34 @@ class Partners:
 
     def __init__(self) -> None:
         self._rotation: Rotation | None = None
+        self._call_partners: Mapping[names.ServerName, str] = {}
         self._reports: Mapping[names.ServerName, Progress] | None = None
         self._polled_at = -math.inf
         """When the last responses arrived. It is infinite during a request."""
         self._held_since: dict[names.ServerName, float] = {}
 
-    def set_rotation(self, rotation: Rotation | None) -> None:
-        """Track another rotation, or none."""
-        if rotation != self._rotation:
+    def set_rotation(
+        self, rotation: Rotation | None, call_partners: Mapping[names.ServerName, str] | None = None
+    ) -> None:
+        """Track another rotation, or none. `call_partners` are the addresses of further servers to ask."""
+        if (rotation, call_partners or {}) != (self._rotation, self._call_partners):
+            self._call_partners = call_partners or {}
             self._rotation, self._reports, self._held_since = rotation, None, {}
             self._polled_at = self._polled_at if self._polled_at == math.inf else -math.inf
 
     def addresses_due_for_poll(self, now: float, *, is_closed: bool) -> Mapping[names.ServerName, str]:
         """If it is time to ask the partners, return their addresses."""
-        if self._rotation is None or now < self._polled_at + (CLOSED_POLL_S if is_closed else OPEN_POLL_S):
+        interval_s = CLOSED_POLL_S if is_closed or self._rotation is None else OPEN_POLL_S
+        if not (self._rotation or self._call_partners) or now < self._polled_at + interval_s:
             return {}
         self._polled_at = math.inf
-        return self._rotation.partners
+        return {**self._call_partners, **(self._rotation.partners if self._rotation else {})}
+
+    @property
+    def reported_calls(self) -> frozenset[rotation_progress.CallSide]:
+        """The sides of calls that the servers in `call_partners` have reported."""
+        reports = (one for name, one in (self._reports or {}).items() if name in self._call_partners)
+        return frozenset(side for report in reports for side in report.calls)
 
     def record_reports(self, reports: Mapping[names.ServerName, Progress], now: float) -> None:
         """Record the responses of the partners."""

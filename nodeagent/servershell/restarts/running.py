@@ -24,8 +24,16 @@ from coordinator import errors, names
 from coordinator.config import applications, expansion, model, release_labels, replica_sets, secret_references
 from coordinator.propagation import mirror, needs, revision_package
 from coordinator.propagation.child import object_verifier, prepared_body
-from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
+from coordinator.propagation.protocol import (
+    by_application,
+    effective,
+    messages,
+    objects,
+    restarts,
+    rotation_progress,
+)
 from nodeagent.servershell.restarts import (
+    calls,
     data_guard,
     deferral,
     earlier_revisions,
@@ -389,6 +397,14 @@ class RevisionTracker:
             else tuple(sorted(one.pin for one in secret_references.of_server(expanded, own.name)))
         )
 
+    def settled_calls(self, own: objects.Admission) -> set[rotation_progress.CallSide]:
+        """Return this application's part of `Progress.calls`."""
+        if self.is_lost or not self.documents.has_several_applications:
+            return set()
+        current = self.application_excerpt(self.content.digest, own)
+        desired = self.application_excerpt(self.desired_content(own).digest, own)
+        return calls.settled_sides(current, desired, own.name) if current and desired else set()
+
     def desired_content(self, own: objects.Admission | None) -> mirror.Content:
         """Return the configuration that this server should start next, ignoring any maintenance window."""
         newest, current = self._newest_content(own), self.content
@@ -536,6 +552,8 @@ class RevisionTracker:
             self._is_upgrade_staged = self._upgrades(active, new)
         if not self.affects(old, new, own.name):
             return None
+        awaited = calls.for_switch(old, new, own.name)
+        follows_call = follows_call or awaited.must_follow(self.deferral.reported_calls)
         # An urgent fix, whose document may still be in transit, starts first and may bring the value of the call.
         follows_call = follows_call and not move.postponed_fix(own)
         move = move.for_next_start(own, wanted.version)
@@ -560,6 +578,7 @@ class RevisionTracker:
             switch,
             is_cut_off=self.is_cut_off,
             stock=self._available_items(new),
+            call_partners=awaited.partners if period else None,
         )
 
     def _read_whole(self, digest: names.Digest, body: bytes, site: names.SiteName) -> expansion.Expanded:

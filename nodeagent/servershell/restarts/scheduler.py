@@ -103,9 +103,13 @@ class RestartScheduler:
         return [*polls, *self._ask_program(now), *self._ask_for_permit(now)]
 
     def on_partner_reports(self, event: events.PartnersResponded, now: float) -> list[Output]:
-        """Handle the progress of the servers that share a rotated secret."""
+        """Handle the progress of the servers that share a rotated secret or a call."""
+        calls = self._deferral.reported_calls
         self._deferral.on_partner_reports(event.reports, now)
-        if self._running.earlier.record_partner_reports(event.reports):
+        if (
+            self._running.earlier.record_partner_reports(event.reports)
+            or calls != self._deferral.reported_calls
+        ):
             return [ChooseRevisionAgain()]
         return self._advance(now)
 

@@ -151,8 +151,8 @@ def add_database(document, server, order):
 
 
 def connect(document, chain):
-    """Give each database its disk, each shop the address of its site's database, and each sign the port of its
-    server's shop, if the chain has them.
+    """Give each database its disk, each shop the address of its site's database, and each sign the port of the
+    shop that it calls, if the chain has them.
     """
     placed = places(document)
     for site in document["sites"]:
@@ -169,9 +169,15 @@ def connect(document, chain):
                 environment.update({"DB": references[0]} if references else {})
         for role in roles_like(document, "sign", site) if chain.calls else ():
             environment = document["roles"][role].setdefault("params", {}).setdefault("environment", {})
-            shops = [one for one in roles_like(document, "shop", site) if placed[one] == placed[role]]
+            called = called_server(chain, placed[role][1])
+            shops = [one for one in roles_like(document, "shop", site) if placed[one][1] == called]
             environment.pop("SHOP_PORT", None)
             environment.update({"SHOP_PORT": f"{{port:{shops[0]}}}"} if shops else {})
+
+
+def called_server(chain, server):
+    """Return the server whose shop the sign on a server calls. Neighbouring servers call each other in pairs."""
+    return server[:-1] + "badcf"[shapes.LETTERS.index(server[-1])] if chain.calls == 2 else server
 
 
 def shop_port(document):

@@ -57,9 +57,10 @@ def begin(world, process, stop_s=0.2):
         previous=next(earlier, None),
     )
     if process.name == "shop":
-        run.port = int(environment.get("PORT", document.SHOP_PORT))
+        run.port, run.port_server = int(environment.get("PORT", document.SHOP_PORT)), server.name
     elif "SHOP_PORT" in environment:
         run.port = int(environment["SHOP_PORT"])
+        run.port_server = document.called_server(world.chain, server.name)
     if "DB" in environment:
         target, _ = NETWORK.find(process.machine, environment["DB"])
         run.database = "" if target is None else target.name

@@ -94,6 +94,8 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     """For a program that uses the database, the server to which its address for the database leads."""
     port: int | None = None
     """For a shop, the port on which it listens. For a sign that calls the shop, the port that it calls."""
+    port_server: str = ""
+    """The server of the shop to which `port` belongs."""
     is_jammed: bool = False
     """For a printer, whether a `Jam` has made it crash."""
 

@@ -50,7 +50,7 @@ class Chain(msgspec.Struct, frozen=True):
     applications: int = 0
     """How many of `teams.APPLICATIONS` the first document declares."""
     calls: int = 0
-    """Whether each sign calls the shop on its server, at the port that the document gives that shop."""
+    """Which shop each sign calls, at the port that the document gives it: 1 on its own server, 2 on the neighbouring one."""
     grants: int = 0
     """Whether the signs have a grant while they are declared, and their team has its own token."""
 
@@ -88,6 +88,8 @@ def draw(number):
             chain, applications=rng.choice((0, 1, 1, 1, 2, 2)), calls=sometimes(0.5), grants=sometimes(0.7)
         )
         branches = [msgspec.structs.replace(one, signs=min(one.servers, 2)) for one in branches]
+    if chain.calls and branches[0].servers > 1 and sometimes(0.4):
+        chain = msgspec.structs.replace(chain, calls=2)
     return chain, tuple(branches)
 
 

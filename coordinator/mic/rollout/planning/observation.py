@@ -93,7 +93,7 @@ class Observer:
             owed_hold=owed_releases.required_hold(ctx, ctx.state),
             narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
             reads_ranges=server_lists.range_support(ctx)
-            if record.is_halted and record.policy.by_site
+            if record.is_halted and record.finishes_begun_sites
             else {},
         )
         if not ctx.settled:

@@ -100,7 +100,7 @@ def _held_servers(
         view = tracks.context_for_release(ctx, record).convergence
         own = tracks.context_for_track(ctx, ctx.track, (application,)).convergence if application else view
         servers, begun = unstarted_servers(own, record, record.owing), set[str]()
-        if record.policy.by_site and record.state is State.PAUSED:
+        if record.finishes_begun_sites and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
             begun = {
                 view.targets[one].site for one, ack in acks if ack and record.is_contained_in(ack.version)
@@ -163,7 +163,7 @@ def hold_for_passing_changes(
         return None
     started = started_servers(view, record)
     entries = {server: view.targets[server] for server in record.servers if server in view.targets}
-    may_finish = record.policy.by_site and record.state is State.PAUSED
+    may_finish = record.finishes_begun_sites and record.state is State.PAUSED
     begun = {entry.site for entry in entries.values() if may_finish and entry.name in started}
     sites = {
         entry.site

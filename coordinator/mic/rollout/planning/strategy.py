@@ -103,6 +103,7 @@ def with_steps(
         record,
         steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
         released_offline=(),
+        switches_calls=bool(_servers_sharing_call(ctx, document.document, difference)),
         promoted=windows.promoted_servers(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
     )
@@ -195,7 +196,11 @@ def warnings(
     document: model.Document,
     plan: transition.Plan,
 ) -> Iterator[transition.RuleWarning]:
-    """Yield a warning if default stages cannot protect a change, or if a new site has to wait for the stages."""
+    """Yield a warning if default stages cannot protect a change, if a new site has to wait for the stages, or if the
+    stages or windows can separate a caller from its callee.
+    """
+    for message in () if plan.refusals else windows.call_warnings(ctx, policy, document, plan.difference):
+        yield transition.RuleWarning("rollout", message)
     if (
         not policy.stages
         or plan.refusals
@@ -291,6 +296,7 @@ def affected_servers(
     if policy is not None and not policy.from_document:
         bound |= rotations.servers_pulled_into_rotation(ctx, changed, replaces_staged=bool(policy.stages))
     changed |= bound
+    bound |= _servers_sharing_call(ctx, document, difference)
     changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
     convergence = ctx.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
@@ -311,6 +317,16 @@ def affected_servers(
         for server, entry in convergence.targets.items()
         if entry.name in changed and not entry.leaving and membership.is_enrolled(server)
     ]
+
+
+def _servers_sharing_call(
+    ctx: context.RequestContext, document: model.Document, difference: diff.Difference
+) -> set[names.ServerName]:
+    """Return the servers that must switch to a new address or port together with another application at their site."""
+    calls = windows.changed_calls(ctx.state.expanded, document, difference)
+    pairs = [(caller.server, callee.server) for caller, callee in calls if caller.site == callee.site]
+    changed = conditions.changed_servers(difference) if pairs else set()
+    return {server for pair in pairs if changed.issuperset(pair) for server in pair if server}
 
 
 def _active_instance_servers(

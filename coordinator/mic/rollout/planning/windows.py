@@ -24,7 +24,7 @@ from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status, server_lists
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
-from coordinator.mic.state import failover
+from coordinator.mic.state import failover, rollout_record
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
 from coordinator.support import wording
@@ -177,6 +177,39 @@ def changed_references(
                 callee = active.roles.get(references.role_of(reference))
                 if callee is not None and old.references.get(reference, value) != value:
                     yield old, callee
+
+
+def changed_calls(
+    active: expansion.Expanded, document: model.Document, difference: diff.Difference
+) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+    """Yield those `changed_references` whose caller and callee belong to different applications and servers."""
+    for caller, callee in changed_references(active, difference) if document.applications else ():
+        owners = {applications.of_role(document, one.name) for one in (caller, callee)}
+        if len(owners) > 1 and callee.running and caller.server != callee.server:
+            yield caller, callee
+
+
+def call_warnings(
+    ctx: context.RequestContext,
+    rules: rollout_record.Policy,
+    document: model.Document,
+    difference: diff.Difference,
+) -> Iterator[str]:
+    """Yield a warning if a gradual change gives a call a new value, and its two sides cannot follow each other."""
+    if not (rules.stages or rules.window):
+        return
+    moving = {one.role for one in difference.roles if rules.window and one.action is diff.RoleAction.MOVE}
+    pairs = {
+        f"{caller.name} calls {callee.name}"
+        for caller, callee in changed_calls(ctx.state.expanded, document, difference)
+        if caller.site != callee.site or not moving.isdisjoint((caller.name, callee.name))
+    }
+    if pairs:
+        yield (
+            f"two applications may switch to a new address or port at different times ({wording.listing(sorted(pairs))}), "
+            "because a role does not follow one that moves or runs at another site; "
+            "to switch them together, apply that part separately with --now"
+        )
 
 
 def _window_of_role(

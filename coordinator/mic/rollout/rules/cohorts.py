@@ -37,7 +37,9 @@ class AffectedServer(msgspec.Struct, frozen=True):
     updated first.
     """
     is_bound: bool = False
-    """Whether the server shares a rotated secret, and enters its stage with all such servers of its site."""
+    """Whether the server shares a rotated secret, or a new address or port that one application calls in another, and
+    enters its stage with all such servers of its site.
+    """
 
 
 class StageLayout(msgspec.Struct, frozen=True):
@@ -50,7 +52,7 @@ class StageLayout(msgspec.Struct, frozen=True):
 
 
 _Unit = tuple[AffectedServer, ...]
-"""The servers that enter a stage together: one server, the users of a rotated secret at one site, or with `--by site`
+"""The servers that enter a stage together: one server, the bound servers of one site, or with `--by site`
 all servers of one site.
 """
 

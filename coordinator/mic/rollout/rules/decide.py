@@ -166,7 +166,7 @@ class Observed(msgspec.Struct, frozen=True):
     narrowed_hold: objects.HeldServers | None = None
     """The servers that a halted rollout holds while a change that has passed it waits for a window."""
     reads_ranges: Mapping[names.ServerId, bool] = {}
-    """The argument of `HeldServers.select`, which only a halted rollout by site needs."""
+    """The argument of `HeldServers.select`, which only a halted rollout that finishes its sites needs."""
 
 
 class OwedFailure(msgspec.Struct, frozen=True):
@@ -233,8 +233,8 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
     """Return the servers that must not restart yet, even if their maintenance window is open.
 
     Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
-    held back during a pause, after a failure and during a freeze. However, a paused rollout by site may finish the
-    sites that it has begun. At other times, only the queued servers that run release 0.3.0 are held back.
+    held back during a pause, after a failure and during a freeze. However, some paused rollouts may finish the
+    sites that they have begun. At other times, only the queued servers that run release 0.3.0 are held back.
     """
     if observed.narrowed_hold is not None:
         return observed.narrowed_hold
@@ -250,7 +250,7 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
     is_halted = record.state is not State.RUNNING or is_frozen
     blocked_ids = {server.id for server in due if server.is_queued and server.needs_hold}
     if is_halted:
-        may_finish = record.policy.by_site and record.state is State.PAUSED and not is_frozen
+        may_finish = record.finishes_begun_sites and record.state is State.PAUSED and not is_frozen
         begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
         if not any(server.site in begun for server in due):
             return objects.HeldServers(everyone=True)
@@ -437,7 +437,7 @@ def _decide_stage_exit(
 
 
 def _begun_sites(record: Record, observed: Observed) -> frozenset[names.SiteName]:
-    if not record.policy.by_site:
+    if not record.finishes_begun_sites:
         return frozenset()
     return frozenset(server.site for server in observed.servers.values() if server.released)
 

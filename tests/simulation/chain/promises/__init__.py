@@ -63,7 +63,7 @@ class Checker:
             releases.check_identity(own, sight.rollout, now)
             releases.check_fixes(own, now)
         releases.check_blame(self._records, sight.rollout)
-        calls.check(self._records, sight.servers, now)
+        calls.check(self._records, sight.servers, sight.rollout, now)
         applications.check_delays(self._records, now, wall)
         for own in applications.by_forecasts(self._records):
             forecasts.check_stops(own)

@@ -281,7 +281,10 @@ def _is_due(records, entry, run):
     )
     password = min(one.settings.get("password", math.inf) for one in users)
     is_rotating = any(one.kind == "rotate" and password < one.number for one in whole.accepted())
-    is_bound = is_rotating or windows.is_behind_call(records, run)
+    is_behind_call = windows.is_behind_call(records, run)
+    if is_behind_call and records.disturbed(since, site=run.site, only=LOSSES):
+        return True  # the other side has lost its files, and has started with the new port
+    is_bound = is_rotating or is_behind_call
     servers = {one.server for one in whole.runs if one.site == run.site} if is_bound else {run.server}
     if any(server in servers and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides):
         return records.excuse("P8: `server open-window`", run)

@@ -107,10 +107,12 @@ def is_behind_call(records, stopped):
     others = [
         one
         for one in (records.unrestricted or records).runs
-        if one.server == stopped.server and one.port and one.program != stopped.program
+        if one.port and one.port_server == stopped.port_server and one.program != stopped.program
     ]
     same = [one for one in others if one.port == stopped.port and one.started_at <= stopped.stopped_at]
-    if not same or any(one.previous is same[-1] and one.port == stopped.port for one in others):
+    if not same:  # the other side may have been installed with the new port
+        return any(one.server != stopped.server and one.started_at < stopped.stopped_at for one in others)
+    if any(one.previous is same[-1] and one.port == stopped.port for one in others):
         return False
     left_at = min(same[-1].stopped_at, same[-1].ended_at)
     return left_at < stopped.stopped_at or (left_at == stopped.stopped_at and stopped.program == "sign")
@@ -118,7 +120,7 @@ def is_behind_call(records, stopped):
 
 def _follows_call(records, stopped, run):
     is_following = run.port != stopped.port and is_behind_call(records, stopped)
-    return is_following and records.excuse("P2: follows another application on its server")
+    return is_following and records.excuse("P2: follows another application at its site")
 
 
 def cannot_ask_its_site(records, run, now):

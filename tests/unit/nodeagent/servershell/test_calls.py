@@ -1,9 +1,9 @@
-"""An application follows the other side of a call on its server."""
+"""An application follows the other side of a call at its site."""
 
 import msgspec
 import pytest
 
-from coordinator.config import expansion, model
+from coordinator.config import applications, expansion, model
 from nodeagent.servershell.restarts import calls
 from tests.unit.nodeagent.servershell import application_server
 
@@ -48,3 +48,40 @@ def move_signs_to_another_server(plain):
 def test_a_caller_that_is_new_on_the_server_does_not_hurry_its_callee(earlier_state):
     shop = position("shop", 80, 81, change_first=earlier_state)
     assert calls.following_applications({"shop": shop, "signs": position("signs", 81, 81)}) == set()
+
+
+def excerpt(application, port, *, signs_on="n2", site="north"):
+    """Return an application's excerpt of a document in which the signs call the shop on n1 from another server."""
+    plain = msgspec.json.decode(
+        application_server.document(ports={"shop": port, "signs": 9001}, servers=("n1", "n2", "n3"))
+    )
+    plain["templates"]["signs"]["params"]["command"].append("{port:shop}")
+    plain["sites"][site], plain["structure"] = plain["sites"]["north"], {"north": {"n1": ["shop"]}}
+    plain["structure"].setdefault(site, {})[signs_on] = ["signs"]
+    expanded = expansion.expand(msgspec.convert(plain, model.Document))
+    return applications.restrict_roles(expanded, lambda role: application in {role.name, "both"})
+
+
+@pytest.mark.parametrize(("follower", "leader"), [("shop", "signs"), ("signs", "shop")])
+@pytest.mark.parametrize(
+    ("ports", "follows"), [((81, 81), True), ((80, 81), False), ((81, 80), False), ((82, 82), False)]
+)
+def test_a_server_follows_only_to_a_port_on_which_the_other_server_stays(follower, leader, ports, follows):
+    servers = {"shop": "n1", "signs": "n2"}
+    awaited = calls.for_switch(excerpt(follower, 80), excerpt(follower, 81), servers[follower])
+    reported = calls.settled_sides(*(excerpt(leader, port) for port in ports), servers[leader])
+    assert list(awaited.partners) == [servers[leader]]
+    assert awaited.must_follow(reported) is follows
+
+
+@pytest.mark.parametrize(
+    ("current", "desired"),
+    [
+        pytest.param(excerpt("shop", 80), excerpt("shop", 80), id="same port"),
+        pytest.param(excerpt("both", 80), excerpt("both", 81), id="one application"),
+        pytest.param(excerpt("shop", 80), excerpt("shop", 81, signs_on="n3"), id="the caller moves"),
+        pytest.param(excerpt("shop", 80, site="south"), excerpt("shop", 81, site="south"), id="another site"),
+    ],
+)
+def test_a_server_asks_only_about_a_new_value_of_a_call_that_stays_at_its_site(current, desired):
+    assert not calls.for_switch(current, desired, "n1").partners
