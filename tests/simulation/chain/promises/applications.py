@@ -77,6 +77,8 @@ def note_result(records, request):
     if request.parts and (concerns_all or _ends_joint_release(records, request)):
         for team in PROGRAMS:
             _include(request, team)
+    if request.parts and (hurried := _team_hurried_by_repeat(records, request)):
+        _include(request, hurried)
     if "a team cannot undo more than its own section" in request.output and teams.SIGNS in request.parts:
         request.parts[teams.SIGNS][0]["rollout"].pop("auto_revert", None)
     if "are released, paused and undone together" in request.output:
@@ -98,6 +100,22 @@ def _repeats_document_with_now(request):
     while response.get("applied"):
         response = response["applied"]
     return all(one.get("unchanged") for one in (response, *response.get("parts", ())))
+
+
+def _team_hurried_by_repeat(records, request):
+    """Return the team whose programs a repeated document starts with `--urgent`, if it starts those of only one team.
+    Only the response shows that the other team's part is still in force, and therefore is no change.
+    """
+    earlier = [one for one in records.accepted() if one.number < request.number]
+    is_whole = request.words[0] == "apply" and not team_named(request.words)
+    if not (is_whole and request.option("urgent") and earlier and earlier[-1].document == request.document):
+        return ""
+    hurried = {
+        teams.SIGNS if group["application"] == teams.SIGNS else teams.SHOP
+        for group in (request.forecast or {}).get("restarts", ())
+        if group["cause"] != "waiting"
+    }
+    return hurried.pop() if len(hurried) == 1 else ""
 
 
 def _share_safeguards(request):

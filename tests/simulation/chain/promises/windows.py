@@ -229,7 +229,9 @@ def _is_in_time(stopped, records, role, setting, old, new):
         windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
     if any(is_open(records, one, window, stopped) for one, window in windows):
         return True
-    is_released = any(_releases(records, one, stopped) for one in later)
+    is_released = any(
+        _releases(records, one, stopped) or _hurries_pin(records, one, asking[0], stopped) for one in later
+    )
     return is_released and records.excuse("P2: unless the plan said so")
 
 
@@ -258,6 +260,32 @@ def _releases(records, request, stopped):
     return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(
         request, stopped.site
     )
+
+
+def _hurries_pin(records, request, waiting, stopped):
+    """Return whether a request repeats a document with `--urgent`, and that document has a pin of the stopped program's
+    server. The server starts the change `waiting` with the pin, unless that change is newer. P8 checks the plan.
+    """
+    if request.kind != "apply" or "--urgent" not in request.words:
+        return False
+    earlier = [one for one in records.accepted() if one.number < request.number]
+    return any(
+        pin.number >= waiting.number
+        and any(_is_pin(base.document, pin.document, stopped.site) for base in earlier[:at])
+        and _affects(records, pin, stopped.server)
+        and any(one.document == request.document for one in earlier[at:])
+        for at, pin in enumerate(earlier)
+    )
+
+
+def _is_pin(old, new, site):
+    """Return whether two documents differ in the variables of a site, and in nothing but the variables of sites."""
+    rest = [
+        one | {"sites": {name: entry | {"variables": {}} for name, entry in one["sites"].items()}}
+        for one in (old, new)
+    ]
+    own = [one["sites"].get(site, {}).get("variables") for one in (old, new)]
+    return rest[0] == rest[1] and own[0] != own[1]
 
 
 def _takes_along(request, stopped):
