@@ -24,7 +24,7 @@ def append_forecast(page: str, prediction: forecast.Forecast | None, *, full: bo
         return page
     summary = page.rstrip().rpartition("\n")[2]
     if prediction.early is not None and (summary.startswith(_UNCHANGED) or summary.endswith(" unchanged")):
-        page = f"{page.rstrip()}; starts {format_early_start(prediction.early)}"
+        page = f"{page.rstrip()}; starts {format_early_start(prediction.early, prediction.restarts)}"
     elif summary.startswith(_UNCHANGED) and all(one.cause == forecast.WAITING for one in prediction.restarts):
         return page
     if prediction.postponed_fixes and summary.endswith(" unchanged"):
@@ -39,7 +39,8 @@ def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
     yield from restart_lines(prediction, full=full)
     if (started := prediction.early) is not None:
         instead = f"; {started.instead} would leave them waiting" if started.instead else ""
-        yield f"warning early: {format_early_start(started)} start ahead of their maintenance window{instead}"
+        changes = format_early_start(started, prediction.restarts)
+        yield f"warning early: {changes} start ahead of their maintenance window{instead}"
     if sites := wording.listing(prediction.postponed_fixes, NAMES):
         yield f"warning urgent_fix: until this rollout has ended, an urgent fix can only start together with a later release at {sites}"
 
@@ -79,11 +80,15 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
         yield wording.and_more(len(prediction.notes) - NOTES, "note")
 
 
-def format_early_start(started: forecast.Early) -> str:
-    """Return a phrase such as `waiting changes at 2 other sites (4 servers)`."""
+def format_early_start(started: forecast.Early, restarts: Sequence[forecast.Restarts] = ()) -> str:
+    """Return a phrase such as `waiting changes at 2 other sites (4 servers)`. If the forecast's `restarts` show that
+    the command only starts waiting changes, no site is an "other" site.
+    """
     if not started.sites:
         return f"waiting changes on {wording.count(started.servers, 'other server')}"
-    return f"waiting changes at {wording.count(started.sites, 'other site')} ({wording.count(started.servers, 'server')})"
+    is_only_effect = restarts and all(group.cause != forecast.CHANGE for group in restarts)
+    sites = wording.count(started.sites, "site" if is_only_effect else "other site")
+    return f"waiting changes at {sites} ({wording.count(started.servers, 'server')})"
 
 
 def _format_policy(settings: Sequence[forecast.Setting]) -> str:

@@ -25,7 +25,7 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   const number = gone ? gone.count : stops;
   const loss = gone ? number && `This removes ${removed(gone)}.` : stops && `This stops ${count(stops, "role")}.`;
   const typed = number ? String(number) : word;
-  const others = forecast?.early && `This also starts ${early(forecast.early)} now, ahead of their maintenance window.`;
+  const others = forecast?.early && `This also starts ${early(forecast)} now, ahead of their maintenance window.`;
   const question = [what, loss, others].filter(Boolean).join(" ");
   if (typed ? !(await confirmed(question, button, typed)) : others && !(await asked(question, button))) return null;
   return gone ? { ...fields, allow_removals: number } : fields;

@@ -63,7 +63,7 @@ function changeTable({ groups, roles, left_out: omitted }) {
 export function difference(data, text, expanded = false, forecast = null) {
   const plain = h("details", { open: expanded || !data?.groups }, h("summary", {}, "Show as text"), h("pre", { tabindex: 0 }, text));
   if (!data?.groups) return plain;
-  return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`, forecast?.early && `, but this starts ${early(forecast.early)}`), forecastDetails(forecast),
+  return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`, forecast?.early && `, but this starts ${early(forecast)}`), forecastDetails(forecast),
     data.texts.map(({ what, path, lines }, index) => h("details", { open: index < OPEN_TEXTS }, h("summary", {}, isSource(what, path) ? "Document" : [`${path} `, h("small", {}, what)]), sideBySide(lines))),
     data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
 }

@@ -37,8 +37,9 @@ export function startChoice(preset, changed, { isRollback = false } = {}) {
   return { element, values };
 }
 
-export function early({ sites, servers }) {
-  return sites ? `waiting changes at ${count(sites, "other site")} (${count(servers, "server")})` : `waiting changes on ${count(servers, "other server")}`;
+export function early({ early: { sites, servers }, restarts }) {
+  const noun = restarts.some(({ cause }) => cause === "change") ? "other site" : "site";
+  return sites ? `waiting changes at ${count(sites, noun)} (${count(servers, "server")})` : `waiting changes on ${count(servers, "other server")}`;
 }
 
 export function earlyWarning(forecast) {
@@ -46,7 +47,7 @@ export function earlyWarning(forecast) {
   const sites = [...new Set(forecast.restarts.filter(({ cause }) => cause === "early").flatMap((group) => group.sites))];
   const { instead } = forecast.early;
   const remedy = instead === "--urgent" ? `choose “${CHOICES.urgent[0]}”` : "set a maintenance window";
-  return banner("warn", `This also starts ${early(forecast.early)} ahead of their maintenance window`, [listing(sites), instead && `To leave them waiting, ${remedy}.`].filter(Boolean));
+  return banner("warn", `This also starts ${early(forecast)} ahead of their maintenance window`, [listing(sites), instead && `To leave them waiting, ${remedy}.`].filter(Boolean));
 }
 
 function when({ when: wait, at, local_time: local, stage, step, offline, not_installed: isPlanned }) {

@@ -122,7 +122,7 @@ def confirm_action(console: session.Session, action: str, predicted: forecast.Fo
     """Ask whether to carry out an action. If the action starts waiting changes elsewhere, the question says so."""
     plan_text.suggest_isolated_change(console, predicted)
     early = (
-        f", and start {forecast_text.format_early_start(predicted.early)}"
+        f", and start {forecast_text.format_early_start(predicted.early, predicted.restarts)}"
         if predicted and predicted.early
         else ""
     )

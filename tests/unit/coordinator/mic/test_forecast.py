@@ -91,6 +91,12 @@ async def test_now_counts_the_other_sites_and_offers_urgent(waiting):
     assert "takes along the waiting revision 3 (new prices)" in urgent["text"]
 
 
+async def test_a_repeated_document_does_not_call_the_waiting_sites_other_sites(waiting):
+    planned = await plan(waiting, document("v2", rollout=NIGHT), at_once=True)
+    assert "the active one; starts waiting changes at 3 sites (6 servers)\n" in planned["text"]
+    assert "other site" not in planned["text"]
+
+
 async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chain):
     await chain.change(document("v2"), 10, stages=("site:d", "rest"), stage_s=1.0, auto_revert=True, **NIGHT)
     await chain.change(document("v2", change=with_shops(a="fix")), 20, urgent=True)
