@@ -118,6 +118,8 @@ class Disturbance(msgspec.Struct, eq=False):
     ended_at: float = math.inf
     error_s: float = 0.0
     """For a `clock`, how far it is ahead."""
+    is_worker: bool = False
+    """For a `crash`, whether it has hit a worker process rather than a program."""
 
 
 class Freeze(msgspec.Struct, eq=False):

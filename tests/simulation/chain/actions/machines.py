@@ -45,6 +45,7 @@ def kill_worker(world, server, index):
     workers = [one for one in world.servers[server].processes() if one.name != "agent"]
     if workers:
         world.disturb("crash", world.servers[server], 3)
+        world.records.disturbances[-1].is_worker = True
         KERNEL.end(workers[index % len(workers)])
 
 

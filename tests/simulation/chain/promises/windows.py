@@ -18,7 +18,8 @@ OFFLINE_S = 15.0  # until a relay or the coordinator has noticed a fault
 GIVE_UP_S = 300
 CHECK_S = 2.0
 LOOKUP_S = 45.0  # for which a server without files asks for the revision of its site
-HEARTBEATS_PASS = frozenset({"clock", "maintenance", "replication", "handover"})
+DISCONNECTING = frozenset({"cut", "power", "pause", "agent", "stop", "expel"})
+"""The faults after which a server neither receives the coordinator's heartbeats nor passes them on."""
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
@@ -361,27 +362,41 @@ def is_open(records, request, window, stopped):
     walls += [wall for at, wall in records.walls if at >= earliest]
     if any(is_open_at(records, stopped.site, window, wall) for wall in walls):
         return True
-    shown = (wall + error_s for error_s in _unnoticed_clock_errors(records, stopped) for wall in walls)
+    shown = (wall + error_s for error_s in unnoticed_clock_errors(records, stopped) for wall in walls)
     is_shown_open = any(is_open_at(records, stopped.site, window, wall) for wall in shown)
     return is_shown_open and records.excuse("P2: cannot tell that a clock is wrong", stopped)
 
 
-def _unnoticed_clock_errors(records, stopped):
+def unnoticed_clock_errors(records, stopped):
     """Yield the error of the server's clock if the server may be unable to compare it with the coordinator's, and the
     error of the coordinator's clock if the server has rebooted since that clock was right.
     """
     since = stopped.stopped_at - BEGUN_S
     for clock in records.disturbed(since, only={"clock"}):
         if clock.server == stopped.server:
-            silence = [
-                one
-                for site in (stopped.site, "hq")
-                for one in records.disturbed(since - OFFLINE_S, site=site, ignoring=HEARTBEATS_PASS)
-            ]
-            if silence:
+            faults = (
+                one for one in records.disturbed(since - OFFLINE_S) if one.began_at <= stopped.stopped_at
+            )
+            if any(_blocks_heartbeats(records, one, stopped) for one in faults):
                 yield clock.error_s
         elif clock.site == "hq" and records.disturbed(clock.began_at, server=stopped.server, only={"power"}):
             yield clock.error_s
+
+
+def _blocks_heartbeats(records, fault, run):
+    """Return whether a fault lies on the path from the coordinator, through a relay, to the server of a run."""
+    if fault.site not in {run.site, "hq"}:
+        return False
+    has_relay = any(
+        one.document["roles"][role].get("type") == "ic"
+        for one in records.accepted()
+        for role in one.document["structure"].get(run.site, {}).get(fault.server, ())
+    )
+    if fault.kind == "line" or (fault.kind, fault.site) == ("disk", "hq"):  # a leader must write to its store
+        return True
+    if has_relay or fault.site == "hq":
+        return fault.kind in DISCONNECTING or fault.is_worker
+    return fault.kind in DISCONNECTING and fault.server == run.server
 
 
 def is_open_at(records, site, window, wall):
