@@ -112,20 +112,38 @@ def is_placement_changing(
 
 
 def is_losing_replica(
-    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
+    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName, keep: int
 ) -> bool:
     """Return whether a change removes a server's last replica of a set that its site keeps. Such a server restarts after
-    all turns, so that the replica serves while the others restart. That does not apply if the change also moves a role of
-    the server or alters its instance of a standby set, because such changes have their own order.
+    all turns, so that the replica serves while the others restart.
+
+    That does not apply if the change also moves a role of the server, because moves have their own order. If the change
+    alters the server's instance of a standby set, it applies only if the site cannot otherwise keep `keep` replicas up.
     """
     kept = {name_of(wanted, role) for role in wanted.by_server.get(server, ()) if role.running}
     before = [role for role in current.by_server.get(server, ()) if role.running]
     lost = {name_of(current, role) for role in before} - kept
-    if not any(other for name in lost for other in others_at_site(wanted, server, name)):
+    remaining = [others for name in lost if (others := list(others_at_site(wanted, server, name)))]
+    if not remaining or is_placement_changing(current, wanted, server, ()):
         return False
     changing = {role for role, _ in changing_roles(current, wanted, server)}
     has_instance = any(role.lease and role.name in changing for role in before)
-    return not (has_instance or is_placement_changing(current, wanted, server, ()))
+    return not has_instance or any(_falls_below(keep, one, current, wanted) for one in remaining)
+
+
+def _falls_below(
+    keep: int,
+    replicas: Collection[tuple[names.ServerName, names.RoleName]],
+    current: expansion.Expanded,
+    wanted: expansion.Expanded,
+) -> bool:
+    """Return whether the restart of one server leaves fewer than `keep` of these replicas up."""
+    roles = {role for _, role in replicas}
+    stopped = (
+        roles.intersection(role for role, _ in changing_roles(current, wanted, server))
+        for server in {server for server, _ in replicas}
+    )
+    return any(one and len(replicas) - len(one) < keep for one in stopped)
 
 
 def without_added_replicas(
@@ -134,16 +152,33 @@ def without_added_replicas(
     """Return a view of `wanted` in which the replicas that it adds outside a site do not run. The site cannot rely on
     them, because they may start much later. A replica that is renamed or moved is not an addition.
     """
-    roles, by_server = dict(wanted.roles), dict(wanted.by_server)
-    running = {name for name, role in current.roles.items() if role.running}
+    running, added = {name for name, role in current.roles.items() if role.running}, []
     for name, role in wanted.roles.items():
         if name in running or not role.running or role.server is None or role.site == site:
             continue
         former = (name_of(current, one) for one in current.by_server.get(role.server, ()) if one.running)
         if name_of(wanted, role) not in former:
-            roles[name] = msgspec.structs.replace(role, enabled=False)
-            by_server[role.server] = tuple(one for one in by_server[role.server] if one.name != name)
-    return msgspec.structs.replace(wanted, roles=roles, by_server=by_server)
+            added.append(role)
+    return _without_roles(wanted, added)
+
+
+def without_servers(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> expansion.Expanded:
+    """Return a view of a document in which these servers run no replica."""
+    return _without_roles(expanded, [role for one in servers for role in expanded.by_server.get(one, ())])
+
+
+def _without_roles(
+    expanded: expansion.Expanded, omitted: Collection[expansion.PlacedRole]
+) -> expansion.Expanded:
+    if not omitted:
+        return expanded
+    roles, by_server = dict(expanded.roles), dict(expanded.by_server)
+    for role in omitted:
+        assert role.server is not None
+        by_server[role.server] = tuple(one for one in by_server[role.server] if one.name != role.name)
+        if roles[role.name].server == role.server:  # a second instance has the name of the first
+            roles[role.name] = msgspec.structs.replace(role, enabled=False)
+    return msgspec.structs.replace(expanded, roles=roles, by_server=by_server)
 
 
 def move_rank(current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName) -> int:

@@ -216,6 +216,8 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """
     queued_ranges: bytes = b""
     """All queued servers as `id_ranges`, if there are too many for `queued`. That list then serves older agents."""
+    uninstalled: tuple[names.ServerName, ...] = ()
+    """The servers that have never connected. Their replicas do not count when the servers work out their turns."""
 
     def is_queued(self, server: names.ServerId) -> bool:
         """Return whether a server waits for replicas which its site relay cannot see."""

@@ -73,7 +73,7 @@ class Switch(msgspec.Struct, frozen=True):
     wanted: expansion.Expanded
     read_whole: Callable[[], expansion.Expanded] | None = None
     """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site. See
-    `replica_sets.without_added_replicas`.
+    `replica_sets.without_added_replicas` and `RestartPolicy.uninstalled`.
     """
     application: str = ""
     """The application whose roles the documents show, or an empty string if they show all roles."""
@@ -173,9 +173,9 @@ def _with_turn_and_permit(
         return planned  # without a window, the coordinator queues the servers of different sites in advance
     whole = switch.document_for_counting(owed.keep_per)
     turns = replica_sets.restart_order(whole, owed.keep, owed.keep_per, restart_policy.promoted)
-    turn = turns.get(server, 0)
-    ranks = _rank_servers(switch, (server, *others), turns)
+    ranks = _rank_servers(switch, (server, *others), turns, owed)
     earlier = tuple(one for one, rank in ranks.items() if rank < ranks[server])
+    turn = max((turns.get(server, 0), *(turns.get(one, 0) + 1 for one in earlier)))
     rearranged, is_rearranged = _role_move_order(switch, others, sets)
     if is_rearranged:  # these servers go before all turns
         earlier = rearranged
@@ -218,11 +218,15 @@ def _with_turn_and_permit(
 
 
 def _rank_servers(
-    switch: Switch, servers: Iterable[names.ServerName], turns: Mapping[names.ServerName, int]
+    switch: Switch,
+    servers: Iterable[names.ServerName],
+    turns: Mapping[names.ServerName, int],
+    owed: objects.RestartConditions,
 ) -> dict[names.ServerName, _Rank]:
     """Return the rank of each server, in the order of their restarts."""
+    keep = replica_sets.min_available(("", switch.own.site), owed.keep, owed.keep_per)
     ranks = (
-        ((replica_sets.is_losing_replica(switch.current, switch.wanted, one), turns.get(one, 0)), one)
+        ((replica_sets.is_losing_replica(switch.current, switch.wanted, one, keep), turns.get(one, 0)), one)
         for one in servers
     )
     return {one: rank for rank, one in sorted(ranks)}

@@ -567,13 +567,15 @@ class RevisionTracker:
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
-        read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own.site)
+        restart_policy = move.target.restart_policy or objects.RestartPolicy("")
+        absent = frozenset(restart_policy.uninstalled) - {own.name}
+        read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own.site, absent)
         switch = planning.Switch(own, pointer, old, new, read_whole)
         if self.documents.has_several_applications:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
         return planning.schedule(
-            move.target.restart_policy or objects.RestartPolicy(""),
+            restart_policy,
             msgspec.structs.replace(owed, period="" if follows_call else period),
             switch,
             is_cut_off=self.is_cut_off,
@@ -581,7 +583,9 @@ class RevisionTracker:
             call_partners=awaited.partners if period else None,
         )
 
-    def _read_whole(self, digest: names.Digest, body: bytes, site: names.SiteName) -> expansion.Expanded:
+    def _read_whole(
+        self, digest: names.Digest, body: bytes, site: names.SiteName, absent: frozenset[names.ServerName]
+    ) -> expansion.Expanded:
         digests = self.content.digest, digest
         if self._whole is None or self._whole[0] != digests:
             current, wanted = (
@@ -589,7 +593,9 @@ class RevisionTracker:
                 for one in (self._verifier.bodies.get(self.content.digest) or body, body)
             )
             self._whole = digests, replica_sets.without_added_replicas(current, wanted, site)
-        return self.documents.restrict_to(self._whole[1], self.application)
+        return replica_sets.without_servers(
+            self.documents.restrict_to(self._whole[1], self.application), absent
+        )
 
     def _refusal(
         self, target: objects.Target, pointer: objects.RevisionPointer

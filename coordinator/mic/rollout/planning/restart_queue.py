@@ -13,7 +13,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.config import applications, expansion, model, replica_sets, topology
 from coordinator.mic.config import plan
-from coordinator.mic.request import context, tracks
+from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import pending, server_lists
 from coordinator.mic.rollout.planning import replicas
 from coordinator.mic.state import failover, holds, records
@@ -57,6 +57,10 @@ async def update_restart_policy(
     window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
     if not ctx.settled:
         return window
+    has_turns = any(owed.conditions.keep for owed in owing.values())
+    window = msgspec.structs.replace(
+        window, uninstalled=_uninstalled_servers(ctx, state) if has_turns else ()
+    )
     gate = _SchedulingPass(ctx, state, window, owing)
     await gate.prepare()
     queued = gate.queue()
@@ -65,6 +69,14 @@ async def update_restart_policy(
     # The other cleared servers follow when these have restarted.
     window = msgspec.structs.replace(window, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS]))
     return _with_queue(ctx, window, sorted(queued))
+
+
+def _uninstalled_servers(ctx: context.RequestContext, state: mic_state.State) -> tuple[names.ServerName, ...]:
+    """Return the servers with roles that have never connected, as far as they fit into the target."""
+    targets = ctx.convergence.targets
+    installed = {entry.name for server, entry in targets.items() if health.has_ever_connected(ctx, server)}
+    placed = {name for name, roles in state.expanded.by_server.items() if roles}
+    return tuple(server_lists.fitting_prefix(ctx, sorted(placed - installed)))
 
 
 def _with_queue(
@@ -162,7 +174,10 @@ class _SchedulingPass:
                 current = await expanded_revision(self._ctx, self._state, running)
                 wanted = await expanded_revision(self._ctx, self._state, owed.revision)
                 stops = _stopped_replicas(self._ctx, self._state, entry.name, current, wanted)
-                if replica_sets.is_losing_replica(current, wanted, entry.name):
+                keep = replica_sets.min_available(
+                    ("", entry.site), owed.conditions.keep, owed.conditions.keep_per
+                )
+                if replica_sets.is_losing_replica(current, wanted, entry.name, keep):
                     self._losing.add(server)
                 if entry.site not in self._state.document.sites:
                     self._removed_sites[server] = current.document
@@ -278,10 +293,11 @@ class _SchedulingPass:
         }
         for server in opening:  # their reports may still be on the way
             self._spend(server)
-        layout = replica_sets.ReplicaDistribution(self._state.expanded, self._restart_policy.promoted)
+        installed = replica_sets.without_servers(self._state.expanded, self._restart_policy.uninstalled)
+        layout = replica_sets.ReplicaDistribution(installed, self._restart_policy.promoted)
         unfinished = {
             self._view.targets[server].name
-            for server in self._due | opening
+            for server in (self._due | opening) - self._losing
             if self._reasons[server] is not _Reason.BUSY and server not in self._ctx.component(_YieldedTurns)
         }
         unfinished.update(
@@ -289,10 +305,17 @@ class _SchedulingPass:
             for server, entry in self._view.targets.items()
             if self._view.facts[server].sync is convergence.Sync.APPLYING
         )
+        # A server that loses a replica goes last, unless the others wait for their relay, possibly because of that server.
+        restarting_sites = {
+            self._restarts[server].site
+            for server in (self._due | opening) - self._losing
+            if server in queued or self._reasons[server] is not _Reason.KEEP
+        }
         return cleared | {
             server
             for server in asking
             if self._needs_clearance(self._restarts[server], layout)
+            and not (server in self._losing and self._restarts[server].site in restarting_sites)
             and unfinished.isdisjoint(layout.standbys.get(self._restarts[server].server, ()))
             and isinstance(self._verdict(server), restart_gate.RestartAllowed)
         }

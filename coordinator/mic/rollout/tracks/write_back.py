@@ -133,7 +133,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
 
 def _without_delays(joint: objects.RestartPolicy) -> objects.RestartPolicy:
     """Return the settings of the joint track without the lists that each application maintains for itself."""
-    return _replace(joint, queued=(), queued_ranges=b"", frozen=(), cleared=None, pending=())
+    return _replace(joint, queued=(), queued_ranges=b"", frozen=(), cleared=None, pending=(), uninstalled=())
 
 
 def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:

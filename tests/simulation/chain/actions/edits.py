@@ -102,6 +102,18 @@ def remove(world, what, server, options, release):
         changes.apply(world, edit, f"--allow-removals 9 {options}", release)
 
 
+@registry.action(weight=0, server=registry.server, **APPLIED)
+def remove_shop_and_tune(world, server, options, release):
+    """For stories: one change removes a server's shop and alters the settings of the databases."""
+    number = world.number
+
+    def edit(wanted):
+        document.remove_role(wanted, f"shop-{server}")
+        wanted["variables"].update(tuning=str(number))
+
+    changes.apply(world, edit, options, release)
+
+
 def _ordered(wanted, site, what):
     return [role for server in wanted["structure"][site] for role in _roles(wanted, server, what)]
 
