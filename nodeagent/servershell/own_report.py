@@ -41,17 +41,22 @@ class PeerInfoProvider:
             running={role: pins for part in parts.values() for role, pins in part.running.items()},
             wanted=tuple(sorted({pin for part in parts.values() for pin in part.wanted})),
             calls=frozenset(side for one in revisions.values() for side in one.settled_calls(own)),
+            is_active={role: one for part in parts.values() for role, one in part.is_active.items()},
         )
         return {"": whole, **parts} if len(parts) > 1 else {"": whole}
 
     def _progress_of(self, revision: running.RevisionTracker, own: objects.Admission) -> rotation.Progress:
         nodes = [one for one in self._machine.nodes.values() if one.application == revision.application]
-        acks = (ack for one in nodes if one.ack is not None for ack in one.ack.roles)
+        acks = [ack for one in nodes if one.ack is not None for ack in one.ack.roles]
+        instances = {role.name for one in nodes if one.planned for role in one.planned.roles if role.lease}
         progress = rotation.Progress(
             self._running_pins(nodes, revision.content.version),
             revision.desired_pins(own),
             has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
             reason=revision.waiting_revision[1],
+            is_active={
+                ack.role: not ack.program.is_standby for ack in acks if ack.program and ack.role in instances
+            },
         )
         return revision.deferral.progress(progress)
 

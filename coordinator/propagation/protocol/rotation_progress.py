@@ -30,3 +30,5 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     """Whether the server waits only for its partners. They then treat their own windows as open."""
     calls: frozenset[CallSide] = frozenset()
     """The sides of calls between applications that run on the server, and that keep their value in their next revision."""
+    is_active: Mapping[names.RoleName, bool] = {}
+    """For each healthy instance of a standby set, whether it is the active one. Agents before 0.7.0 omit this field."""

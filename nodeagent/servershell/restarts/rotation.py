@@ -46,6 +46,8 @@ class Secret(msgspec.Struct, frozen=True):
     """The users on this server."""
     standbys: Mapping[names.ServerName, names.ServerName | None] = {}
     """For each server whose providers are all standbys, the server of their active instance. None is this server."""
+    successors: tuple[tuple[names.ServerName, names.RoleName], ...] = ()
+    """The other instances of the providers' standby sets on the partners' servers, which a failover can make active."""
 
 
 class Rotation(msgspec.Struct, frozen=True):
@@ -84,6 +86,12 @@ def for_switch(
             )
             assert place is not None
             partners[name] = place.control_address
+        groups = {standby.name_of(role) for role in providers if role.lease}
+        successors = [
+            role
+            for role in shared.users
+            if role.lease and role not in providers and standby.name_of(role) in groups
+        ]
         secrets.append(
             Secret(
                 *shared.reference,
@@ -91,6 +99,7 @@ def for_switch(
                 tuple((role.server, role.name) for role in shared.users if role.server in targets),
                 tuple(role.name for role in shared.users if role.server == server and role not in providers),
                 _standby_servers(providers, wanted, server, promoted),
+                tuple((role.server, role.name) for role in successors if role.server in targets),
             )
         )
     return Rotation(tuple(secrets), partners, is_provider) if secrets else None
@@ -184,6 +193,14 @@ class Partners:
             name in reports and secret.pin in reports[name].running.get(role, ()) for name, role in roles
         )
 
+    def _reported_activity(self, server: names.ServerName, role: names.RoleName) -> bool | None:
+        """Return whether an instance of a standby set is active, or None if its server has not reported that."""
+        return (self._reports or {}).get(server, Progress()).is_active.get(role)
+
+    def _current_providers(self, secret: Secret) -> list[tuple[names.ServerName, names.RoleName]]:
+        """Return the providers, and the instances that have taken over from one since the change was applied."""
+        return [*secret.providers, *(one for one in secret.successors if self._reported_activity(*one))]
+
     @property
     def any_uses_new_secret(self) -> bool:
         """Whether a partner already uses a new version, so that this server must follow."""
@@ -195,7 +212,8 @@ class Partners:
         """Return the roles whose switch this server follows. A client follows its provider, if that responds."""
         assert self._rotation is not None
         has_provider = any(name in (self._reports or ()) for name, _ in secret.providers)
-        return secret.providers if has_provider and not self._rotation.is_provider else secret.users
+        is_client = has_provider and not self._rotation.is_provider
+        return self._current_providers(secret) if is_client else secret.users
 
     @property
     def any_waits_for_this_server(self) -> bool:
@@ -217,7 +235,7 @@ class Partners:
         return frozenset(
             role
             for one in self._secrets()
-            if self._runs_new_version(one, one.providers)
+            if self._runs_new_version(one, self._current_providers(one))
             for role in one.clients
         )
 
@@ -234,10 +252,15 @@ class Partners:
         )
 
     def _serving_providers(self, secret: Secret) -> list[tuple[names.ServerName, names.RoleName]]:
-        """Return the providers that have clients. A standby has none while the server of its active instance responds."""
+        """Return the providers that have clients. An instance that does not report its mode is assumed to have the mode
+        that it had when the change was applied, and such a standby takes over once its active instance is offline.
+        """
         responding = {None, *(self._reports or ())}
         idle = {name for name, active in secret.standbys.items() if active in responding}
-        return [provider for provider in secret.providers if provider[0] not in idle]
+        modes = {one: self._reported_activity(*one) for one in self._current_providers(secret)}
+        return [
+            one for one, is_active in modes.items() if is_active or (is_active is None and one[0] not in idle)
+        ]
 
     def wait_reason(self, now: float) -> str:
         """Describe the partner for which this server must wait, or return an empty string."""

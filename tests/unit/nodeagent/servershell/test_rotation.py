@@ -126,3 +126,17 @@ def test_a_standby_with_the_new_password_does_not_make_a_replica_useless(promote
     report = rotation.Progress({"dba2": (NEW,), "shopa2": (NEW,)}, (NEW,), has_failed=True)
     partners.record_reports({"a2": report}, 0.0)
     assert partners.roles_counted_as_down == down
+
+
+@pytest.mark.parametrize("tuning", ["0", "1"])
+@pytest.mark.parametrize("promoted", [(), ("a2",)])
+@pytest.mark.parametrize(("is_active", "down"), [(False, set()), (True, {"shopa1"})])
+def test_after_a_failover_the_instance_that_is_active_now_decides_whether_a_replica_is_useless(
+    tuning, promoted, is_active, down
+):
+    old, new = document(OLD, has_standby=True), document(NEW, has_standby=True, tuning=tuning)
+    partners = rotation.Partners()
+    partners.set_rotation(rotation.for_switch(old, new, "a1", promoted))
+    report = rotation.Progress({"dba2": (NEW,)}, (NEW,), has_failed=True, is_active={"dba2": is_active})
+    partners.record_reports({"a2": report}, 0.0)
+    assert partners.roles_counted_as_down & {"shopa1"} == down
