@@ -293,13 +293,20 @@ async def _abort_owed(
 ) -> forecast_types.Forecast:
     txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications), caller)
     await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
-    await shared_windows.check_undo(txn.ctx, txn.state)
+    await _limit_abort(txn, caller)
     predicted = undo_notes.add_abort_note(
         ctx, await forecast.predict_for_transaction(txn), record, txn.state, loses_source=txn.loses_source
     )
     if not dry_run:
         await txn.commit()
     return predicted
+
+
+async def _limit_abort(txn: transaction.Transaction, caller: context.Caller) -> None:
+    """Keep an abort from starting only one side of a waiting call."""
+    if caller.team is not None:
+        await txn.wait_for_calls()
+    await shared_windows.check_undo(txn.ctx, txn.state)
 
 
 async def steer_migration(
@@ -339,7 +346,7 @@ async def _perform_action(
     before = record
     if result is State.ABORTED:
         record = await engine.revert(txn, record, reason, engine.ABORTED)
-        await shared_windows.check_undo(ctx, txn.state)
+        await _limit_abort(txn, caller)
     else:
         record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
         if record.migration is not None and result is State.RUNNING:

@@ -22,6 +22,7 @@ from coordinator.mic.restarts import earlier_revisions, pending
 from coordinator.mic.rollout.actions import history_entries, state_writes, undo_notes
 from coordinator.mic.rollout.planning import (
     faults,
+    followers,
     lost_canaries,
     owed_releases,
     platform_waits,
@@ -604,12 +605,20 @@ class Transaction:
 
     async def limit_to_team(self, record: rollout_record.Record, *, is_revert: bool) -> None:
         """Keep what the coordinator does for a team's release within that team's rights. Raises `RefusedError` if an
-        automatic revert exceeds them.
+        activation or an automatic revert exceeds them.
         """
-        if is_revert:
-            await team_limits.check_automatic_revert(self.ctx, record, self._documents.values())
+        is_own_revert = is_revert and await team_limits.is_within_grant(self.ctx, record)
+        if is_own_revert:
+            await team_limits.check_automatic_revert(self.ctx, self._documents.values())
         if record.policy.is_of_team:
             self.keep_waiting(await platform_waits.waiting_servers(self.ctx))
+        if record.policy.is_of_team or is_own_revert:
+            await self.wait_for_calls()
+            await team_limits.check_automatic_change(self.ctx, self.state)
+
+    async def wait_for_calls(self) -> None:
+        """Keep the transaction from starting one side of a call before the window of the other application."""
+        self.keep_waiting(dict(await followers.waits_for_calls(self.ctx, self.state.expanded)))
 
     async def check_team_limits(self) -> None:
         await team_limits.check_transaction(self.ctx, self.caller, self.state, self._documents.values())

@@ -34,6 +34,10 @@ class Wait(msgspec.Struct, frozen=True):
     window: str
     """The text of the window for which the server waits, if any."""
     is_halted: bool = False
+    is_new: bool = False
+    """Whether the application has yet to be given that window."""
+    is_late: bool = False
+    """Whether the server has already started what it should wait for."""
 
 
 Waits = Mapping[names.ServerId, Wait]
@@ -142,6 +146,14 @@ def _owed(
     )
 
 
+def window_of(
+    ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, revision: int = 0
+) -> str:
+    """Return the text of the window in which a server starts a revision, by default the active one of `state`."""
+    owed = _owed(ctx, state, server, revision)
+    return "" if owed is None else owed.period
+
+
 def hurried_servers(
     ctx: context.RequestContext, waits: Waits, after: mic_state.State
 ) -> dict[names.ServerId, str]:
@@ -150,7 +162,7 @@ def hurried_servers(
     revisions = (0, staged.version.revision) if staged is not None and staged.policy.is_of_team else (0,)
     for server, wait in waits.items():
         for later in (_owed(ctx, after, server, revision) for revision in revisions):
-            if later is None:
+            if later is None or wait.is_late:
                 result[server] = ""
             elif wait.window not in {"", later.period} or (wait.is_halted and restarts.overrides_halt(later)):
                 result[server] = later.period
@@ -161,11 +173,13 @@ def with_restored_waits(
     ctx: context.RequestContext, after: mic_state.State, waits: Waits
 ) -> objects.RestartPolicy | None:
     """Return the restart policy of `after`, in which some servers wait as they do now. They keep the entries of the
-    revisions that are already active, and the entries of the new revisions override nothing on them.
+    revisions that are already active, and the entries of the new revisions override nothing on them. A new wait gets
+    an entry of its own.
     """
     active, targets = ctx.state.version.revision, ctx.convergence.targets
     servers = frozenset(targets[server].name for server in waits)
     with_window = frozenset(targets[server].name for server, wait in waits.items() if wait.window)
+    added = {targets[server].name: _Conditions(wait.window) for server, wait in waits.items() if wait.is_new}
     earlier = [
         pending.PendingChange(one.change, one.servers & servers)
         for one in pending.changes_of(ctx, ctx.state)
@@ -176,15 +190,21 @@ def with_restored_waits(
         result.append(pending.PendingChange(one.change, one.servers - servers))
         if one.change.revision > active or one.change.withdrawn:
             owed = one.change.conditions
-            for group, period in ((with_window, ""), (servers - with_window, owed.period)):
+            kind = restarts.REVERT if owed.kind == restarts.REVERT else restarts.PLANNED
+            for group, period, own_kind in (
+                (with_window.difference(added), "", kind),
+                (frozenset(added), "", restarts.PLANNED),  # an undo would start before the new window
+                (servers - with_window, owed.period, kind),
+            ):
                 result.append(
                     pending.with_conditions(
                         pending.PendingChange(one.change, one.servers & group),
                         period=period,
-                        kind=restarts.REVERT if owed.kind == restarts.REVERT else restarts.PLANNED,
+                        kind=own_kind,
                         together=False,
                         forced=False,
                         overdue=False,
                     )
                 )
+    result += pending.group_by_conditions(after.version.revision, added)
     return conditions.with_changes(after, result)

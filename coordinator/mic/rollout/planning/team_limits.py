@@ -7,22 +7,14 @@ Invariants of a team's transaction:
 - It runs on the application's own track, and its revisions change only the application's section.
 - It neither ends, pauses nor resumes a foreign release, and it keeps a revision that an administrator has prepared.
 - No server starts a foreign change outside its window, or although its release is halted.
-- No server of another application follows the team's programs to a waiting address or port.
+- No waiting server follows the team's programs to a new address, port or secret; see `followers`.
 """
 
 from collections.abc import Collection, Iterable
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
-from coordinator.config import (
-    application_parts,
-    applications,
-    expansion,
-    grants,
-    model,
-    references,
-    secret_references,
-)
+from coordinator.config import application_parts, applications, expansion, grants, model, secret_references
 from coordinator.config.changes import diff
 from coordinator.domains import sso
 from coordinator.mic.config import active_grants, document_source, plan, secret_pins, section_history
@@ -30,8 +22,8 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout.planning import (
-    application_calls,
     conditions,
+    followers,
     guards,
     platform_waits,
     selection,
@@ -88,9 +80,16 @@ async def check_steering(ctx: context.RequestContext, caller: context.Caller, ac
             raise _foreign_error(team, record, "act on")
         if action.now and not record.activated:
             raise _foreign_error(team, record, "hurry")
-    waits = await platform_waits.waiting_servers(own) if action.now else {}
+    waits = await waits_with(own, own.state.expanded) if action.now else {}
     if waiting := {server: wait for server, wait in waits.items() if wait.window}:
-        raise _hurry_error(own, team, waiting, suggests_window=False)
+        raise _hurry_error(own, team.applications, waiting, suggests_window=False)
+
+
+async def waits_with(ctx: context.RequestContext, document: expansion.Expanded) -> platform_waits.Waits:
+    """Return the servers that must wait with a team's `document`, for the platform or for the other side of a call."""
+    return dict(await followers.waits_for_calls(ctx, document)) | dict(
+        await platform_waits.waiting_servers(ctx)
+    )
 
 
 async def own_releases(
@@ -135,25 +134,61 @@ async def check_transaction(
             raise _foreign_error(team, record, "hurry")
     waits = await platform_waits.waiting_servers(ctx)
     if hurried := platform_waits.hurried_servers(ctx, waits, after):
-        raise _hurry_error(ctx, team, {server: waits[server] for server in hurried})
+        raise _hurry_error(ctx, team.applications, {server: waits[server] for server in hurried})
     for document in documents:
         await _check_document(ctx, team, document)
+    await _check_followers(ctx, team.applications, after, documents)
+
+
+async def _check_followers(
+    ctx: context.RequestContext,
+    own: frozenset[str],
+    after: mic_state.State,
+    documents: Iterable[document_source.Prepared] = (),
+) -> None:
+    """Raise `NotAllowedError` if a waiting server would follow the team's programs in the state `after`."""
+    for server, wait in await followers.waits_for_calls(ctx, after.expanded):
+        if platform_waits.hurried_servers(ctx, {server: wait}, after):
+            raise _hurry_error(ctx, own, {server: wait}, suggests_window=not wait.is_late)
+    revisions, waits = [(after.expanded, 0)], await waits_with(ctx, after.expanded)
+    if after.prepared is not None and waits:
+        staged = after.prepared.record
+        revisions += (
+            (expansion.expand(one.document), staged.revision)
+            for one in documents
+            if one.digest == staged.digest
+        )
+    for document, revision in revisions:
+        if following := await followers.servers_following_secret(ctx, waits, after, document, revision):
+            subject = describe_waits(ctx, {server: waits[server] for server in following})
+            cause = f"sharing the new version of {min(following.values())} would hurry {subject}"
+            raise deploy_rules.refusal(own, cause, _WAIT)
+
+
+async def check_automatic_change(ctx: context.RequestContext, after: mic_state.State) -> None:
+    """Raise `RefusedError` if a waiting server would follow a team's release that the coordinator activates or reverts."""
+    if after.version != ctx.state.version:
+        try:
+            await _check_followers(ctx, frozenset((ctx.track,)), after)
+        except errors.NotAllowedError as error:
+            raise errors.RefusedError(error.message) from None
+
+
+async def is_within_grant(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether a release counts as a team's own, whoever has started it."""
+    is_granted = ctx.track in await active_grants.granted_applications(ctx)
+    return is_granted and not await platform_waits.is_foreign(ctx, record)
 
 
 async def check_automatic_revert(
-    ctx: context.RequestContext, record: Record, documents: Iterable[document_source.Prepared]
+    ctx: context.RequestContext, documents: Iterable[document_source.Prepared]
 ) -> None:
     """Raise `RefusedError` if the automatic revert of a section would do more than the team's own abort may do. A team
     can make its programs fail, and must not get back a grant that has been narrowed since the release.
     """
-    if ctx.track not in await active_grants.granted_applications(ctx) or await platform_waits.is_foreign(
-        ctx, record
-    ):
-        return
     for document in documents:
         try:
             await _changed_sections(ctx, frozenset((ctx.track,)), document)
-            await _check_added_calls(ctx, frozenset((ctx.track,)), document)
         except errors.NotAllowedError:
             raise errors.RefusedError(
                 f"the earlier section of {ctx.track} does not fit its grant or the rest of the active document"
@@ -165,30 +200,6 @@ async def _check_document(
 ) -> None:
     await _check_size(team, document, await _changed_sections(ctx, team.applications, document))
     await _check_no_sso_secret(ctx, team, document)
-    await _check_added_calls(ctx, team.applications, document)
-
-
-async def _check_added_calls(
-    ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
-) -> None:
-    """Raise `NotAllowedError` if a document brings back a call that another application still runs with an earlier value.
-    The team's side would start with the new value, and the other side would follow it outside its window.
-    """
-    root = ctx.root
-    if not pending.has_pending_restarts(root) or not references.may_be_in_body(document.body):
-        return
-
-    def identity(call: application_calls.Call) -> object:
-        return call.reference, *((one.placed.name, one.server, one.placed.running) for one in call.sides)
-
-    known = set(map(identity, application_calls.in_state(root, root.state)))
-    expanded = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
-    for call in (one for one in application_calls.in_document(root, expanded) if identity(one) not in known):
-        for side in (one for one in call.sides if one.application not in own):
-            restart = pending.restart_of(side.ctx, side.server)
-            if restart and restart.conditions.period and await application_calls.may_lack_value(call, side):
-                cause = f"it would hurry {side.placed.name}, which waits for its window to switch {{{call.reference}}}"
-                raise deploy_rules.refusal(own, cause, _WAIT)
 
 
 async def _changed_sections(
@@ -267,13 +278,14 @@ async def servers_left_waiting(
     """Return the servers that must keep waiting for a foreign change, although a team's change would end their wait.
     Raises `NotAllowedError` if the change cannot go ahead without them.
     """
-    waits, targets = await platform_waits.waiting_servers(ctx), ctx.convergence.targets
+    waits, targets = await waits_with(ctx, after.expanded), ctx.convergence.targets
     instead, staged = platform_waits.hurried_servers(ctx, waits, after), after.latest_rollout.staged
     is_staged = staged is not None and staged != ctx.state.latest_rollout.staged and not proposal.passes
     if (
         is_staged
     ):  # the controller activates the release later, so this transaction does not show all its effects
         instead |= _windows_after_activation(ctx, proposal.policy, proposal.document.document, waits)
+        await _check_staged_calls(ctx, team, proposal)
     left, difference = {server: waits[server] for server in instead}, proposal.plan.difference
     affected = {server for server, entry in targets.items() if entry.name in difference.affected_servers}
     if left and (
@@ -283,8 +295,19 @@ async def servers_left_waiting(
         or (is_staged and any(ctx.convergence.facts[server].links for server in affected & left.keys()))
         or _separates_coupled_servers(ctx, difference, after, left)
     ):
-        raise _hurry_error(ctx, team, left)
+        raise _hurry_error(ctx, team.applications, left)
     return left
+
+
+async def _check_staged_calls(
+    ctx: context.RequestContext, team: context.Team, proposal: request.Proposal
+) -> None:
+    """Raise `NotAllowedError` if a stage could start a new call before the window of its other side."""
+    document, policy = proposal.document.document, proposal.policy
+    for server, wait in await followers.waits_for_calls(ctx, expansion.expand(document)):
+        window = conditions.window_of(ctx, policy, document, ctx.convergence.targets[server].site)
+        if wait.is_new and (window != wait.window or conditions.opens_all_windows(policy)):
+            raise _hurry_error(ctx, team.applications, {server: wait})
 
 
 def _windows_after_activation(
@@ -331,12 +354,12 @@ async def unprotected_calls(
     ctx: context.RequestContext, caller: context.Caller, calls: list[shared_windows.Call]
 ) -> list[shared_windows.Call]:
     """Return the waiting calls between applications that a caller's change could separate. A team's change cannot do so
-    on a server that keeps waiting for the platform.
+    on a server that must keep waiting.
     """
     kept: set[tuple[str, names.ServerName]] = set()
     for name in caller.team.applications if caller.team is not None and calls else ():
         own = tracks.context_for_track(ctx, name)
-        waits = await platform_waits.waiting_servers(own)
+        waits = await waits_with(own, own.state.expanded)
         kept.update(
             (name, own.convergence.targets[server].name) for server, wait in waits.items() if wait.window
         )
@@ -356,7 +379,7 @@ def describe_waits(ctx: context.RequestContext, waits: platform_waits.Waits) -> 
 
 def _hurry_error(
     ctx: context.RequestContext,
-    team: context.Team,
+    own: frozenset[str],
     waits: platform_waits.Waits,
     *,
     suggests_window: bool = True,
@@ -364,7 +387,7 @@ def _hurry_error(
     first = next(iter(waits.values()))
     window = first.window if suggests_window and not first.is_halted else ""
     hint = f"let your change wait too, with --window {window!r}; or {_WAIT}" if window else _WAIT
-    return deploy_rules.refusal(team.applications, f"it would hurry {describe_waits(ctx, waits)}", hint)
+    return deploy_rules.refusal(own, f"it would hurry {describe_waits(ctx, waits)}", hint)
 
 
 def _entries_of(

@@ -1,0 +1,134 @@
+"""Finds the waiting servers that would follow a team's programs outside their window.
+
+A server agent follows the other side of a call, and the other users of a secret, at its site. It sees only documents, so
+it cannot tell a joint release from a team that has removed a reference and brought it back with a new value.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, grants, secret_references, shared_secrets, topology
+from coordinator.mic.request import context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout.planning import application_calls, platform_waits
+from coordinator.mic.state import state as mic_state
+
+_Call = application_calls.Call
+
+
+class _SecretUse(msgspec.Struct, frozen=True):
+    """A version of a secret that a waiting server shares with another server of its site."""
+
+    server: names.ServerId
+    partner: names.ServerId
+    reference: secret_references.Reference
+
+
+async def waits_for_calls(
+    ctx: context.RequestContext, document: expansion.Expanded
+) -> list[tuple[names.ServerId, platform_waits.Wait]]:
+    """Return the servers on which the application of a track must wait with `document`, because another application would
+    follow it to a new address or port. A side of an active call keeps its window, and that of a new call gets the other's.
+    """
+    if not pending.has_pending_restarts(ctx.root):
+        return []
+    result, active = [], set(map(_identity, _calls_within_sites(ctx, ctx.state.expanded)))
+    for call in _calls_within_sites(ctx, document):
+        own, other = call.sides if call.caller.application == ctx.track else call.sides[::-1]
+        window = platform_waits.window_of(other.ctx, other.ctx.state, other.server)
+        if not (window and await application_calls.may_lack_value(call, other)):
+            continue
+        subject = f"the new value of {{{call.reference}}} in {other.application}"
+        if _identity(call) not in active:
+            has_started = _is_canary(own) and await _runs_value(call, own)
+            result.append(
+                (own.server, platform_waits.Wait(subject, window, is_new=True, is_late=has_started))
+            )
+        elif (own_window := platform_waits.window_of(ctx, ctx.state, own.server)) and not await _runs_value(
+            call, own
+        ):
+            result.append((own.server, platform_waits.Wait(subject, own_window)))
+    return result
+
+
+def _calls_within_sites(ctx: context.RequestContext, document: expansion.Expanded) -> Iterator[_Call]:
+    for call in application_calls.in_document(ctx, document):
+        caller, callee = call.caller.placed, call.callee.placed
+        is_own = ctx.track in {side.application for side in call.sides}
+        if is_own and callee.running and caller.site == callee.site:
+            yield call
+
+
+def _identity(call: _Call) -> object:
+    return call.caller.placed.name, call.reference, call.caller.server, call.callee.server
+
+
+async def _runs_value(call: _Call, side: application_calls.Side) -> bool:
+    """Return whether a side's program is known to run with the value of a call."""
+    if await application_calls.value_in_revision(call, side.running) != call.value:
+        return False
+    running = await _running_document(side.ctx, side.server)
+    placed = None if running is None else running.roles.get(side.placed.name)
+    return placed is not None and placed.running and placed.server == side.placed.server
+
+
+def _is_canary(side: application_calls.Side) -> bool:
+    return side.running > side.ctx.state.version.revision or history.was_never_active(side.ctx, side.running)
+
+
+async def servers_following_secret(
+    ctx: context.RequestContext,
+    waits: platform_waits.Waits,
+    after: mic_state.State,
+    document: expansion.Expanded,
+    revision: int,
+) -> dict[names.ServerId, str]:
+    """Return the waiting servers that would follow another user of one of the application's secrets, each with the name of
+    that secret. `document` belongs to the active or the staged `revision` of the state `after`.
+    """
+
+    async def is_partner_ahead(use: _SecretUse, state: mic_state.State, revision: int = 0) -> bool:
+        window = platform_waits.window_of(ctx, state, use.partner, revision)
+        if not window or window != waits[use.server].window:
+            return True
+        running, partner = await _running_document(ctx, use.partner), ctx.convergence.targets[use.partner]
+        return running is None or use.reference in secret_references.of_server(running, partner.name)
+
+    result, active = {}, set(_secret_uses(ctx, waits, ctx.state.expanded))
+    for use in _secret_uses(ctx, waits, document):
+        if use in active and await is_partner_ahead(use, ctx.state):
+            continue
+        if await is_partner_ahead(use, after, revision) and await _may_rotate(ctx, use, document):
+            result[use.server] = use.reference.name
+    return result
+
+
+def _secret_uses(
+    ctx: context.RequestContext, waits: platform_waits.Waits, document: expansion.Expanded
+) -> Iterator[_SecretUse]:
+    targets = ctx.convergence.targets
+    ids = {entry.name: server for server, entry in targets.items()} if waits else {}
+    for server in waits:
+        name = targets[server].name
+        used = secret_references.of_server(document, name)
+        if own := {one for one in used if grants.owns_name(ctx.track, one.name)}:
+            for partner in ids.keys() & set(topology.servers_of(document.document, targets[server].site)) - {
+                name
+            }:
+                for reference in own & secret_references.of_server(document, partner):
+                    yield _SecretUse(server, ids[partner], reference)
+
+
+async def _may_rotate(ctx: context.RequestContext, use: _SecretUse, document: expansion.Expanded) -> bool:
+    if (running := await _running_document(ctx, use.server)) is None:
+        return True
+    rotated = shared_secrets.rotated_secrets(running, document, ctx.convergence.targets[use.server].name)
+    return any(one.reference == use.reference for one in rotated)
+
+
+async def _running_document(ctx: context.RequestContext, server: names.ServerId) -> expansion.Expanded | None:
+    document = await ctx.document(pending.running_revision(ctx, server))
+    return None if document is None else expansion.expand(document)
