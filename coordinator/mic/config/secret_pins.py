@@ -88,8 +88,26 @@ def repeat_rotations(
         or not (rotated := rotated_versions(old, new))
     ):
         return ready
+    return _with_versions(ctx, ready, rotated)
+
+
+def undo_rotations(
+    ctx: context.RequestContext, ready: document_source.Prepared, old: model.Document, new: model.Document
+) -> document_source.Prepared:
+    """Give a document the earlier versions of the secrets that the change from `old` to `new` has rotated, unless a later
+    change has rotated them again.
+    """
+    if not secret_references.may_be_in(ready.body) or not (earlier := rotated_versions(new, old)):
+        return ready
+    later = rotated_versions(new, ctx.state.document)
+    return _with_versions(ctx, ready, {name: pin for name, pin in earlier.items() if name not in later})
+
+
+def _with_versions(
+    ctx: context.RequestContext, ready: document_source.Prepared, changed: Mapping[str, str]
+) -> document_source.Prepared:
     expanded = expansion.expand(ready.document)
-    pins = {name: one.pin for name, one in secret_references.newest_versions(expanded).items()} | rotated
+    pins = {name: one.pin for name, one in secret_references.newest_versions(expanded).items()} | {**changed}
     return document_source.with_pins(
         ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue, ctx.state.document)
     )

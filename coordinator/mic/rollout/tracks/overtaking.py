@@ -354,6 +354,10 @@ async def _try_undo_only_this_rollout(
             merged = await _validate_and_attach_source(
                 ctx, _with_uniform_tiercast_release(versioned, result.goal), previous, from_sources
             )
+            # A later change may have moved a secret's version from a template into its roles, which the merge keeps.
+            merged = await plan.run_in_thread_if_large(
+                merged, secret_pins.undo_rotations, ctx, merged, previous.document, own
+            )
             if from_sources is None or not (overlap or kept_source.is_source(active.texts)):
                 return merged
             separate = await plan.run_in_thread_if_large(
