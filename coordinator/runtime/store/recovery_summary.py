@@ -140,8 +140,18 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
     if not (changed or waiting or unknown):
         yield "restart   nothing restarts: every other server has reported what it runs"
     yield from _unconfirmed_lines(result)
+    yield from _staged_release_lines(result.newest_target)
     if target is not None and recovered_limits.is_halted(target.content):
         yield f"paused    the rollout of revision {revision} stays paused until you run `tiercast rollout resume`"
+
+
+def _staged_release_lines(last: objects.Target) -> Iterator[str]:
+    """A prepared revision that is older than the active one is only the offer of an urgent fix."""
+    if last.prepared is not None and last.prepared.revision > last.active.revision:
+        yield (
+            f"ends      revision {last.prepared.revision} was staged or prepared, and the recovery withdraws it; "
+            "the next apply of a document that contains its change releases that change again"
+        )
 
 
 def _unconfirmed_lines(result: recovery.SearchResult) -> Iterator[str]:

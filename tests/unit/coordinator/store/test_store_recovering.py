@@ -82,6 +82,20 @@ def test_lost_records_are_reported_only_if_some_may_be_lost(known: int, lost: st
     assert named == ([f"lost      records of {lost}, if there were any"] if lost else [])
 
 
+@pytest.mark.parametrize(("prepared", "is_ended"), [(0, False), (7, False), (9, True)])
+def test_the_summary_names_the_staged_revision_that_the_recovery_ends(prepared: int, is_ended: bool) -> None:
+    survey = found(mic_world.World(), ())
+    content = survey.best.content
+    assert content.target is not None
+    active = msgspec.structs.replace(content.target.content.active, revision=8)
+    pointer = msgspec.structs.replace(active, revision=prepared) if prepared else None
+    target = msgspec.structs.replace(content.target.content, active=active, prepared=pointer)
+    content = msgspec.structs.replace(content, target=msgspec.structs.replace(content.target, content=target))
+    best = msgspec.structs.replace(survey.best, content=content)
+    lines = recovery_summary.summary(msgspec.structs.replace(survey, best=best, sources=(best,)))
+    assert [line.split()[2] for line in lines if line.startswith("ends")] == (["9"] if is_ended else [])
+
+
 @pytest.mark.parametrize(("before", "after"), [("", "recovered from r1"), ("new", "recovered from r1: new")])
 def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
     before: str, after: str
