@@ -20,9 +20,13 @@ def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objec
     """Return `Target.earlier_revisions` for a state of the whole system."""
     needs = set(_for_returns(ctx, state))
     canaries_run: dict[int, set[int]] = {}
+    withdrawn: dict[int, set[int]] = {}
     for view, own in _applications_with_fixes_or_rotations(ctx, state):
         found = {*_for_fixes(view, own), *_for_missed_rotations(view, own)}
-        needs.update(found, _for_deadlines(view, own))
+        needs.update(found)
+        for (revision, site), staged in _for_undos(view, own):
+            needs.add((revision, site))
+            withdrawn.setdefault(revision, set()).update(staged)
         for revision in {revision for revision, _ in found}:
             passed = urgent_fixes.passed_revisions(state, view.applications, revision)
             canaries_run.setdefault(revision, set()).update(passed)
@@ -33,7 +37,8 @@ def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objec
             sites.setdefault(revision, []).append(site)
     result = []
     for revision, listed in sites.items():
-        result.append(objects.EarlierRevision(_pointer(state, revision), tuple(listed)))
+        staged = tuple(sorted(withdrawn.get(revision, ())))
+        result.append(objects.EarlierRevision(_pointer(state, revision), tuple(listed), withdrawn=staged))
         if runs := tuple(sorted(canaries_run.get(revision, ()))):
             result.append(
                 objects.EarlierRevision(_pointer(state, revision + 1), tuple(listed), revision, runs)
@@ -74,9 +79,11 @@ def _for_fixes(ctx: context.RequestContext, state: mic_state.State) -> Iterator[
             yield fix, entry.site
 
 
-def _for_deadlines(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
-    """Yield the undos that servers owe before later changes. A server that still runs the undone revision starts the undo
-    alone if the deadline of a confirmation passes.
+def _for_undos(
+    ctx: context.RequestContext, state: mic_state.State
+) -> Iterator[tuple[_Need, tuple[int, ...]]]:
+    """Yield the undos that servers owe before later changes, each with the staged revision that it withdraws, if any. A
+    server starts the undo alone if the deadline of a confirmation passes, or if a freeze delays the later changes.
     """
     changes = pending.changes_of(ctx, state)
     undoing = set[str]().union(
@@ -94,8 +101,10 @@ def _for_deadlines(ctx: context.RequestContext, state: mic_state.State) -> Itera
             if entry.name in one.servers
             and restarts.applies_to_switch(one.change, runs, state.version.revision)
         ]
-        if restarts.undo_prefix_length(own):
-            yield restarts.undo_revision(own) or history.previous_revision(ctx, runs), entry.site
+        if undo := restarts.undo_revision(own):
+            yield (undo, entry.site), ()
+        elif restarts.undo_prefix_length(own):
+            yield (history.previous_revision(ctx, runs), entry.site), (runs,)
 
 
 def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:

@@ -378,7 +378,11 @@ class RestartPredictor:
 
     def _undo_before_freeze(self, server: Server) -> int:
         changes = self._after.changes(server, self._after.revision(server))
-        return 0 if server.site in self._sites_without_fix else restarts.undo_revision(changes)
+        if server.site in self._sites_without_fix or not restarts.undo_prefix_length(changes):
+            return 0
+        before = self._before.revision(server)  # to which a canary of a withdrawn revision is returning
+        is_returning = all(one.withdrawn for one in self._before.changes(server, before))
+        return restarts.undo_revision(changes) or (before if is_returning and before < server.runs else 0)
 
     def _owed_fix(self, server: Server) -> int:
         """Return the newest urgent revision that a server owes both before and after the change, or 0."""

@@ -251,6 +251,8 @@ class EarlierRevision(msgspec.Struct, frozen=True, array_like=True):
     """If this is a staged revision, the revision that has passed its release and therefore lacks it."""
     canaries_run: tuple[int, ...] = ()
     """The earlier revisions of that release. Only a server that runs one of them starts this revision."""
+    withdrawn: tuple[int, ...] = ()
+    """The withdrawn staged revisions whose canaries return to this revision if they cannot start a later one."""
 
 
 class Return(msgspec.Struct, frozen=True, array_like=True):

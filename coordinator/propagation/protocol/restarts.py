@@ -150,6 +150,19 @@ def undo_revision(changes: Sequence[objects.PendingChange]) -> int:
     return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
 
 
+def return_during_freeze(
+    target: objects.Target, changes: Sequence[objects.PendingChange], site: names.SiteName
+) -> int:
+    """If a canary must leave a withdrawn revision while a freeze delays its later `changes`, return the revision that
+    it starts first. Otherwise, return 0.
+    """
+    count, restart_policy = undo_prefix_length(changes), target.restart_policy
+    if not (count and restart_policy and frozen_until(restart_policy, objects.RestartConditions(), site)):
+        return 0
+    named = (one for one in target.earlier_revisions if site in one.sites)
+    return next((one.pointer.revision for one in named if changes[count - 1].revision in one.withdrawn), 0)
+
+
 def postponed_fix(
     changes: Sequence[objects.PendingChange], *, is_halted: bool, is_frozen: bool = False
 ) -> int:

@@ -3,7 +3,7 @@
 While the newest revision waits for its window, a server runs an earlier one in three cases, in this order:
 
 - It leaves an unconfirmed revision, and returns to the revision on which it was waiting for a release.
-- It owes an urgent fix.
+- It owes an urgent fix or an undo.
 - It has missed the rotation of a secret that its site already uses.
 
 In the last two cases, a canary runs the staged revision that has the same change, so that it keeps its release.
