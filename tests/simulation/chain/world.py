@@ -105,7 +105,7 @@ class World:
         line = shlex.join(words)
         self.tell(f"{'team' if token else machine.name}$ tiercast {line}")
         process = self.start(words, machine, given=given.encode(), token=token)
-        if not KERNEL.run(COMMAND_S, lambda: not process.is_alive):
+        if not KERNEL.run(COMMAND_S, lambda: self._has_ended(process)):
             raise records.BrokenPromiseError("P7", f"`tiercast {line}` does not end")
         texts = (process.streams.output, process.streams.errors)
         result = Result(process.status, *(naming.translate(text, self.first_names) for text in texts))
@@ -123,6 +123,15 @@ class World:
                 "P7", f"`tiercast {line}` failed: {result.errors}{result.output}"
             )
         return result
+
+    def _has_ended(self, process):
+        """Return whether a command has ended. One that waits for its rollout has already printed whether that is a
+        migration, which the checker must know before the programs restart.
+        """
+        last = self.records.requests[-1] if self.records.requests else None
+        if last is not None and last.status is None and process.is_alive:
+            applications.note_progress(last, process.streams.errors)
+        return not process.is_alive
 
     @property
     def number(self):

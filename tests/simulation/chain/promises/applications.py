@@ -7,6 +7,7 @@ P12. This module builds the views, and checks for delays.
 
 import copy
 import json
+import re
 
 import msgspec
 
@@ -68,6 +69,14 @@ def _sign_placement(request):
 def _include(request, team):
     own = {role: one for role, one in request.programs.items() if _team_of(request, role) == team}
     request.parts.setdefault(team, (teams.as_seen_by(request.document, team), own))
+
+
+def note_progress(request, output):
+    """Note what a request has printed so far, if that shows a migration, which concerns both teams."""
+    if request.parts and re.search(changes.MIGRATION_ID, output):
+        request.output = output
+        for team in PROGRAMS:
+            _include(request, team)
 
 
 def note_result(records, request):
