@@ -462,6 +462,18 @@ async def test_a_team_cannot_undo_a_change_of_its_grant_that_an_offline_branch_o
     await teams.refuse(*steer("abort", revision=teams.ctx.state.version.revision))
 
 
+async def test_the_dry_run_of_an_abort_is_refused_like_the_abort():
+    teams = await teams_with()
+    teams.servers["south-a"].is_online = False
+    await teams.succeed(*apply(section("2"), stages=("site:north", "rest"), stage_s=5.0), 60)
+    abort = {"revision": teams.ctx.state.version.revision}
+    await teams.succeed(*steer("abort", dry_run=True, **abort))
+    await teams.answer(Verb.PREPARE, base.Apply(source=files(source("2", "2"))))
+    assert "has prepared" in await teams.refuse(*steer("abort", **abort))
+    code, problem = await teams.send(*steer("abort", dry_run=True, **abort))
+    assert code == "not_allowed", problem
+
+
 @pytest.mark.parametrize(("verb", "options"), [(Verb.PREPARE, {}), (Verb.APPLY, {"confirm_s": 600.0})])
 async def test_a_team_cannot_drop_a_prepared_or_unconfirmed_revision(verb, options):
     teams = await teams_with()

@@ -34,7 +34,7 @@ _TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
 }
 """For each action, the states in which it is possible and the state that it leads to."""
 _SHOW_ROLLOUT = "run `tiercast rollout` to see the current rollout"
-_PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried", "abort": "aborted"}
+_PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried"}
 
 
 async def steer(
@@ -159,7 +159,7 @@ async def _steer_track(
         await _check_not_done(ctx, record, is_owed=bool(owed))
     predicted = None
     if owed and request.action == "abort":
-        predicted = await _abort_owed(ctx, caller, owed[0], dry_run=request.dry_run)
+        predicted = await _abort(ctx, caller, owed[0], is_owed=True, dry_run=request.dry_run)
     else:
         await _steer_owed(ctx, caller, owed, request.action)
         # Once an owed release has taken the action, a current rollout that cannot take it is no error.
@@ -288,17 +288,33 @@ async def _steer_owed(
     await txn.commit()
 
 
-async def _abort_owed(
-    ctx: context.RequestContext, caller: context.Caller, record: Record, *, dry_run: bool
+async def _abort(
+    ctx: context.RequestContext, caller: context.Caller, record: Record, *, is_owed: bool, dry_run: bool
 ) -> forecast_types.Forecast:
-    txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications), caller)
-    await engine.revert_owed(txn, record, f"aborted by {caller.name}", engine.ABORTED)
+    """Undo a release, and return the forecast. If the undo needs a migration, the joint track takes the release over."""
+    txn = transaction.Transaction(
+        tracks.context_for_change(ctx, record.applications) if is_owed else ctx, caller
+    )
+    reason = f"aborted by {caller.name}"
+    try:
+        if is_owed:
+            await engine.revert_owed(txn, record, reason, engine.ABORTED)
+        else:
+            txn.detail = f"{guards.describe(record)}: abort"
+            txn.save(await engine.revert(txn, record, reason, engine.ABORTED))
+    except undo_plans.MigrationNeededError:
+        if caller.team is not None or undo_plans.other_rollouts(ctx):
+            raise
+        joint = tracks.context_for_track(ctx, tracks.JOINT)
+        predicted = await _abort(joint, caller, record, is_owed=is_owed, dry_run=dry_run)
+        if not dry_run:
+            await _end_on_own_track(ctx, caller, record, reason)
+        return predicted
     await _limit_abort(txn, caller)
     predicted = undo_notes.add_abort_note(
         ctx, await forecast.predict_for_transaction(txn), record, txn.state, loses_source=txn.loses_source
     )
-    if not dry_run:
-        await txn.commit()
+    await (txn.check_team_limits() if dry_run else txn.commit())
     return predicted
 
 
@@ -307,6 +323,17 @@ async def _limit_abort(txn: transaction.Transaction, caller: context.Caller) -> 
     if caller.team is not None:
         await txn.wait_for_calls()
     await shared_windows.check_undo(txn.ctx, txn.state)
+
+
+async def _end_on_own_track(
+    ctx: context.RequestContext, caller: context.Caller, record: Record, reason: str
+) -> None:
+    """End an aborted release whose undo the joint track has taken over."""
+    txn = transaction.Transaction(ctx, caller)
+    txn.detail = f"{guards.describe(record)}: ended, because a migration undoes it"
+    txn.end_owed(record)
+    txn.save(rollout_record.mark_aborted(msgspec.structs.replace(record, owing=()), reason))
+    await txn.commit()
 
 
 async def steer_migration(
@@ -341,27 +368,18 @@ async def _perform_action(
     if result is None:
         await _skip(ctx, caller, record)
         return None
+    if result is State.ABORTED:
+        return await _abort(ctx, caller, record, is_owed=False, dry_run=dry_run)
     txn, reason = transaction.Transaction(ctx, caller), f"{_PAST_TENSE[action]} by {caller.name}"
     txn.detail = f"{guards.describe(record)}: {action}"
-    before = record
-    if result is State.ABORTED:
-        record = await engine.revert(txn, record, reason, engine.ABORTED)
-        await _limit_abort(txn, caller)
-    else:
-        record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
-        if record.migration is not None and result is State.RUNNING:
-            record = rollout_record.with_migration(record, pause_after=0)
-            ctx.component(failover.FailoverState).retry_failed_moves()
-        txn.add_event(record, result, reason)
+    record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
+    if record.migration is not None and result is State.RUNNING:
+        record = rollout_record.with_migration(record, pause_after=0)
+        ctx.component(failover.FailoverState).retry_failed_moves()
+    txn.add_event(record, result, reason)
     txn.save(record)
-    predicted = None
-    if result is State.ABORTED:
-        predicted = undo_notes.add_abort_note(
-            ctx, await forecast.predict_for_transaction(txn), before, txn.state, loses_source=txn.loses_source
-        )
-    if not dry_run:
-        await txn.commit()
-    return predicted
+    await txn.commit()
+    return None
 
 
 def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:

@@ -595,11 +595,11 @@ async def _revert_in_steps(
     `RefusedError` if no migration is possible either.
     """
     ctx = txn.ctx
-    if not undo_plans.can_migrate(ctx):
-        raise request.RuleViolationError(refusals, "apply the earlier document, which needs a migration")
     migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
     if migration_plan.refusals or not migration_plan.steps:
         raise request.RuleViolationError(steps.permanent_obstacles(migration_plan, refusals) or refusals)
+    if not undo_plans.can_migrate(ctx):
+        raise undo_plans.migration_error(ctx, refusals)
     txn.add_event(record, State.ABORTED, reason)
     record = rollout_record.mark_aborted(record, reason)
     txn.update_legacy_summaries(record)

@@ -10,9 +10,13 @@ from coordinator.config.changes import application_changes, transition
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.rollout.planning import withdrawn_changes
-from coordinator.mic.rollout.tracks import overtaking, write_back
+from coordinator.mic.rollout.planning import guards, withdrawn_changes
+from coordinator.mic.rollout.tracks import overtaking, request, write_back
 from coordinator.mic.state.rollout_record import Record
+
+
+class MigrationNeededError(request.RuleViolationError):
+    """The change rules forbid a direct undo, and the track of the release cannot start a migration."""
 
 
 async def plan_undo(
@@ -52,6 +56,25 @@ async def loses_source(
 def can_migrate(ctx: context.RequestContext) -> bool:
     """Return whether the track of `ctx` can start a migration, which concerns the whole system."""
     return not (ctx.track or write_back.other_tracks_staged_rollouts(ctx))
+
+
+def migration_error(
+    ctx: context.RequestContext, refusals: tuple[transition.Refusal, ...]
+) -> MigrationNeededError:
+    """Return the error for an undo that the track of `ctx` cannot perform as a migration."""
+    hint = "an administrator can undo the release with a migration, by running `tiercast rollout abort`"
+    if others := other_rollouts(ctx):
+        hint = (
+            f"the undo needs a migration, which must wait for {guards.describe(others[0])}; "
+            "let that rollout end or abort it, and then run `tiercast rollout abort` again"
+        )
+    return MigrationNeededError(refusals, hint)
+
+
+def other_rollouts(ctx: context.RequestContext) -> list[Record]:
+    """Return the rollouts of the other tracks that keep a migration from starting."""
+    joint = ctx.root.state.latest_rollout.in_progress if ctx.track else None
+    return [joint] if joint is not None else write_back.other_tracks_staged_rollouts(ctx)
 
 
 async def alters_other_applications(ctx: context.RequestContext, record: Record) -> bool:

@@ -26,7 +26,19 @@ def _restart_coordinator(_world, wanted, _server):
     wanted["roles"]["mic1"]["params"] = {"etcd_certificates": False}
 
 
-CHANGES = {"address": _change_address, "relay": _add_relay, "move": _move_relay, "mic": _restart_coordinator}
+def _force_address(world, wanted, server):
+    """The override lets the address change in one step. The earlier document lacks it, so the undo needs a migration."""
+    _change_address(world, wanted, server)
+    wanted["overrides"] = {"D3": {"author": "ada", "reason": "both addresses work", "expires": "2025-03-20"}}
+
+
+CHANGES = {
+    "address": _change_address,
+    "relay": _add_relay,
+    "move": _move_relay,
+    "mic": _restart_coordinator,
+    "forced": _force_address,
+}
 
 
 @registry.action(weight=0, server=registry.server, change=tuple(CHANGES), options=registry.options)
