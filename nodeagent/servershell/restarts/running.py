@@ -528,10 +528,7 @@ class RevisionTracker:
             return None
         target = self.view(wanted.target.content)
         self.keep.note_target(target, None if wanted.digest == self.content.digest else wanted.version)
-        is_default = self.documents.has_several_applications and self.application == applications.DEFAULT
-        if is_default and owed_changes.removes_unknown_role(
-            self.documents, self.content.digest, wanted.digest, own
-        ):
+        if self._removes_unknown_role(wanted.digest, own):
             target = owed_changes.with_all_changes(target, wanted.target.content)
         if wanted.digest == self.content.digest or (
             target.restart_policy is None and not self.revert_timer.expired
@@ -581,6 +578,12 @@ class RevisionTracker:
             is_cut_off=self.is_cut_off,
             stock=self._available_items(new),
             call_partners=awaited.partners if period else None,
+        )
+
+    def _removes_unknown_role(self, digest: names.Digest, own: objects.Admission) -> bool:
+        is_default = self.documents.has_several_applications and self.application == applications.DEFAULT
+        return is_default and owed_changes.removes_unknown_role(
+            self.documents, self.content.digest, digest, own
         )
 
     def _read_whole(
