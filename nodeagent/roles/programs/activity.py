@@ -97,7 +97,7 @@ class ModeController:
         self._planned = None if present == ACTIVE else instance_data.read_planned_stop(self._directory)
         """The role's last planned stop, until the program has been ready again."""
         context = hands.now().context
-        self._files = data_watch.DataRegressionDetector(self._node, context.role)
+        self._files = data_watch.DataRegressionDetector(self._node, context.role, self._identity)
         self._regression_s = 0.0
         """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
         self._blocked_s = 0.0

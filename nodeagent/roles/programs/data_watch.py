@@ -1,8 +1,9 @@
 """Notices when the files of a program with standbys have gone back in time while the program was not running.
 
 The role host keeps a note of the program's newest file. The note is in the directory of the worker process, so a
-restore of the data does not restore the note. A *regression* is only a reason to compare the instance with its
-standbys, because the files may as well be code that was rolled back, or a queue that was worked off.
+restore of the data does not restore the note. The note follows the program's identity to another worker process, for
+example after a rename or a change of the server's address. A *regression* is only a reason to compare the instance with
+its standbys, because the files may as well be code that was rolled back, or a queue that was worked off.
 """
 
 import contextlib
@@ -45,15 +46,30 @@ class NewestFile(msgspec.Struct, frozen=True):
 class DataRegressionDetector:
     """Keeps the note of one instance."""
 
-    def __init__(self, node: pathlib.Path, role: str) -> None:
-        self._path = node / active_state.FOLDER / f"{role}.newest"
+    def __init__(self, node: pathlib.Path, role: str, identity: str = "") -> None:
+        self._path = node / active_state.FOLDER / f"{identity or role}.newest"
         try:
-            self._note = msgspec.json.decode(self._path.read_bytes(), type=NewestFile)
+            self._note = msgspec.json.decode(self._adopt_note(node, role), type=NewestFile)
         except (OSError, msgspec.DecodeError):
             self._note = NewestFile()
         self._settling = (-math.inf, 0)
         self.due_s = 0.0
         """When the files of a running program should be scanned again."""
+
+    def _adopt_note(self, node: pathlib.Path, role: str) -> bytes:
+        """Move the program's latest note to this worker process, and return its content. Raises `OSError` if there is
+        no readable note. Up to release 0.6.0, a note was named after the role, and stayed with its worker process.
+        """
+        notes = {*node.parent.glob(f"*/{active_state.FOLDER}/{self._path.name}")}
+        notes.update(self._path.parent.glob(f"{role}.newest"))
+        latest = max(sorted(notes), key=lambda path: path.lstat().st_mtime_ns, default=self._path)
+        content = latest.read_bytes()
+        with contextlib.suppress(OSError):  # the next start finds a note that could not be moved
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            latest.replace(self._path)
+            for outdated in notes - {latest, self._path}:
+                outdated.unlink()
+        return content
 
     @property
     def is_emptied(self) -> bool:

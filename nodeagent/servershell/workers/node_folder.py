@@ -1,7 +1,8 @@
 """Manages the folder of a worker process, `nodes/<node>/`, and migrates the program data that release 0.1.0 kept
 there.
 
-When a worker process is removed, Tiercast's own files in its folder are deleted, and all other files are kept.
+When a worker process is removed, Tiercast's own files in its folder are deleted, and all other files are kept. The notes
+of `data_watch` stay too, until the next worker process of their program adopts them.
 
 Release 0.1.0 ran programs in this folder, so their files are moved to `state/<role>/`. The exception is the
 compatibility mode, in which programs that share a worker process still run in this folder. A program runs in the

@@ -482,6 +482,31 @@ def test_a_copy_that_cuts_the_times_of_files_is_not_an_old_image(apart, copied_n
     assert watch.regression_s(data, is_data_only=True) == expected_s
 
 
+@pytest.mark.parametrize(
+    ("writer", "reader"),
+    [
+        (("db@a", "db"), ("sales@a", "sales", "db")),
+        (("db@a", "db"), ("db@b", "db")),
+        (("sales@a", "sales"), ("sales@a", "sales", "db")),
+    ],
+    ids=["rename", "new address", "note of 0.6.0 after a rename"],
+)
+def test_the_note_of_the_newest_file_follows_the_program(tmp_path, writer, reader):
+    nodes, state = tmp_path / "nodes", tmp_path / "state"
+    abandoned = nodes / "db@former" / active_state.FOLDER / "db.newest"
+    for folder in (state, nodes / writer[0] / active_state.FOLDER, nodes / reader[0], abandoned.parent):
+        folder.mkdir(parents=True, exist_ok=True)
+    file, data = state / "dump", instance_data.InstanceData(state, "")
+    file.write_text("sales")
+    os.utime(file, (1009, 1009))
+    data_watch.DataRegressionDetector(nodes / writer[0], *writer[1:]).reset_baseline(data)
+    abandoned.write_text("{}")
+    os.utime(abandoned, (1, 1))
+    os.utime(file, (1000, 1000))
+    assert data_watch.DataRegressionDetector(nodes / reader[0], *reader[1:]).regression_s(data) == 9
+    assert list(nodes.glob("*/*/*.newest")) == [nodes / reader[0] / active_state.FOLDER / "db.newest"]
+
+
 async def test_a_standby_with_older_files_loses_its_marker(apart: World) -> None:
     os.utime(run_with_data(apart), (1, 1))
     apart.decide(STANDBY)
