@@ -1,12 +1,12 @@
-"""Keeps references to a server, or to its roles, working while the server moves to another site.
+"""Keeps references working while a server moves to another site, and when a change is merged with a role's rename.
 
-Between two steps of the move, the server belongs to no site, so such references cannot be resolved. A program that
+Between two steps of a move, the server belongs to no site, so such references cannot be resolved. A program that
 uses `{address:redis1}` therefore gets the current address as a fixed value, and does not restart. A program with
 `standby_on` runs without its standby during the move.
 """
 
 import operator
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -45,6 +45,41 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
             params = {**role.params, "standby_on": None}  # a template may have it
             roles[name] = msgspec.structs.replace(role, params=params)
     return kinds.Proposal(msgspec.structs.replace(draft, roles={**draft.roles, **roles}) if roles else draft)
+
+
+def follow_renames(merged: model.Document, origins: Sequence[model.Document]) -> model.Document:
+    """Return a merged document in which references use the names that their roles have in that document. One of the
+    `origins` may have renamed a role while another has added or restored a reference to it. A reference that does not
+    resolve in an origin either stays as it is.
+    """
+    if not (broken := _unresolved_references(merged)):
+        return merged
+    expanded = expansion.expand(merged)
+    name_by_identity = {one.identity: name for name, one in expanded.roles.items() if one.server}
+    new_names: dict[names.RoleName, names.RoleName] = {}
+    for origin in origins:
+        broken -= _unresolved_references(origin)
+        for name, one in expansion.expand(origin).roles.items():
+            if one.server and name_by_identity.get(one.identity, name) != name:
+                new_names[name] = name_by_identity[one.identity]
+    replacements: dict[names.RoleName, dict[str, str]] = {}
+    for name, reference in sorted(broken):
+        if target := new_names.get(references.role_of(reference)):
+            replacements.setdefault(name, {})[reference] = f"{{{reference.partition(':')[0]}:{target}}}"
+    roles = dict(merged.roles)
+    for name, values in replacements.items():
+        params = expanded.roles[name].params
+        roles[name] = _write_params(roles[name], params, references.fill(params, values))
+    return msgspec.structs.replace(merged, roles=roles) if replacements else merged
+
+
+def _unresolved_references(document: model.Document) -> set[tuple[names.RoleName, str]]:
+    return {
+        (placed.name, reference)
+        for placed in expansion.unresolved_programs(document)
+        if placed.server
+        for reference in references.in_params(placed.params) - placed.references.keys()
+    }
 
 
 def _resolve_reference(turn: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:

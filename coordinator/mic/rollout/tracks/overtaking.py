@@ -21,7 +21,7 @@ from coordinator.config import (
     validation,
 )
 from coordinator.config.changes import diff
-from coordinator.config.migration import merge, site_names
+from coordinator.config.migration import merge, role_references, site_names
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
@@ -165,9 +165,10 @@ async def separate_from_rollout(
             )
         if overlap:
             raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
-        now = await _validate_and_attach_source(ctx, result.active, requested, now)
+        origins = active.document, staged.document, requested.document
+        now = await _validate_and_attach_source(ctx, result.active, origins, requested, now)
         later = await _validate_and_attach_source(
-            ctx, _with_uniform_tiercast_release(staged, result.goal), requested, later
+            ctx, _with_uniform_tiercast_release(staged, result.goal), origins, requested, later
         )
         if active.texts == requested.texts != ():  # a rotation leaves both sources as they are
             later = msgspec.structs.replace(later, texts=staged.texts)
@@ -230,25 +231,37 @@ async def _merge_and_compile_sources(
     ctx: context.RequestContext, common: _Prepared, one: _Prepared, other: _Prepared
 ) -> _Prepared | None:
     """Merge the edits that two sets of source files have made to `common`, and compile the result. This separates two
-    variables that end up in the same parameter. Return None if the edits conflict.
+    variables that end up in the same parameter. Return None if the edits conflict. The result has no source
+    files if those refer to a role by a name that the other edit has replaced.
     """
     if files := await plan.run_in_thread_if_large(
         other, merging.merged_files, common.texts, one.texts, other.texts
     ):
         with contextlib.suppress(errors.TiercastError):
-            return await pinning.resolve(
+            merged = await pinning.resolve(
                 ctx, await document_source.prepare_document(ctx, base.Source(files=files))
             )
+            origins = common.document, one.document, other.document
+            document = await plan.run_in_thread_if_large(
+                merged, role_references.follow_renames, merged.document, origins
+            )
+            if document is merged.document:
+                return merged
+            return await document_source.prepare_generated(ctx, document, ())
     return None
 
 
 async def _validate_and_attach_source(
-    ctx: context.RequestContext, document: model.Document, *candidates: _Prepared | None
+    ctx: context.RequestContext,
+    document: model.Document,
+    origins: tuple[model.Document, ...],
+    *candidates: _Prepared | None,
 ) -> _Prepared:
-    """Validate a merged document, and give it the files of the first candidate that describes it."""
+    """Validate a document that was merged from `origins`, and give it the files of the first candidate that describes it."""
     findings = await plan.run_in_thread_if_large(ctx.state, validation.validate, document, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise merging.OverlapError(f"this change cannot be separated from the rollout: {error.message}")
+    document = await plan.run_in_thread_if_large(ctx.state, role_references.follow_renames, document, origins)
     texts: kept_source.Texts = ()
     for candidate in filter(None, candidates):
         if not texts and await merging.source_describes(ctx, candidate, document):
@@ -345,6 +358,7 @@ async def _try_undo_only_this_rollout(
     from_sources = await _merge_and_compile_sources(ctx, released, previous, active)
     is_upgrade = release_labels.of_document(previous.document) != release_labels.of_document(own)
     versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
+    origins = previous.document, own, active.document
     # If both have changed a value, the urgent change keeps it, unless the document is then invalid.
     for winner, other in ((active, previous), (previous, active)):
         with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):
@@ -352,7 +366,7 @@ async def _try_undo_only_this_rollout(
                 previous, merge.merge_with_conflicts, own, winner.document, own, other.document
             )
             merged = await _validate_and_attach_source(
-                ctx, _with_uniform_tiercast_release(versioned, result.goal), previous, from_sources
+                ctx, _with_uniform_tiercast_release(versioned, result.goal), origins, previous, from_sources
             )
             # A later change may have moved a secret's version from a template into its roles, which the merge keeps.
             merged = await plan.run_in_thread_if_large(
