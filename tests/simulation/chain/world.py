@@ -168,7 +168,7 @@ class World:
         request.forecast = forecasts.read(result.output)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
         request.status, request.output = result.status, result.output + result.errors
-        applications.note_result(self.records, request)
+        self.checker.answered(request)
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
         if moved := re.search(

@@ -21,13 +21,39 @@ from tests.simulation.chain.promises import (
     stages,
     windows,
 )
+from tests.simulation.chain.records import BrokenPromiseError
 
 
 class Checker:
     def __init__(self, records):
         self._records = records
+        self._undecided = []
 
     def started(self, run):
+        self._check_or_postpone(self._check_start, run)
+
+    def stopped(self, run):
+        self._check_or_postpone(self._check_stop, run)
+
+    def answered(self, request):
+        """Note the response to a request, and repeat the checks that have waited for it."""
+        applications.note_result(self._records, request)
+        while self._undecided:
+            check, run = self._undecided.pop(0)
+            check(run)
+
+    def _check_or_postpone(self, check, run):
+        """Only the response shows which applications `--replace` concerns, and a server can act before it arrives."""
+        try:
+            check(run)
+        except BrokenPromiseError:
+            if not any(
+                one.status is None and "--replace" in one.words for one in self._records.requests[-1:]
+            ):
+                raise
+            self._undecided.append((check, run))
+
+    def _check_start(self, run):
         own = applications.view(self._records, run.program)
         restarts.check_start(own, run)
         before = run.previous or replacements.run_on_old_machine(own, run)
@@ -42,7 +68,7 @@ class Checker:
         releases.check_start(own, run)
         replacements.check_start(own, run)
 
-    def stopped(self, run):
+    def _check_stop(self, run):
         restarts.check_stop(applications.view(self._records, run.program), run)
 
     def activated(self, run, writes, now):
