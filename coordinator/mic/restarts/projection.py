@@ -345,6 +345,15 @@ class Step(msgspec.Struct, frozen=True):
     is_ready: bool
     """Whether the preconditions of the step are met."""
 
+    @property
+    def cause(self) -> str:
+        return forecast.CHANGE if self.is_own else forecast.WAITING
+
+    def delay(self, timing: Timing) -> Timing:
+        """Return the timing of a restart that first waits for this step."""
+        when = forecast.ROLLOUT if self.is_paused else forecast.STEP
+        return msgspec.structs.replace(timing, when=when, step=self.number)
+
 
 class RestartPredictor:
     """Compares the instructions that the servers have now with those that a change gives them."""
@@ -597,24 +606,27 @@ def mark_as_first_step(restart: Restart) -> Restart:
 def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Restart]:
     """Yield the restarts of a later step of a migration."""
     by_server, wanted = step.programs, step.activation.target.active.revision
-    when = forecast.ROLLOUT if step.is_paused else forecast.STEP
-    cause = forecast.CHANGE if step.is_own else forecast.WAITING
     for server in servers:
         if programs := by_server.get(server.name):
             site = topology.site_by_server(step.document).get(server.name, server.site)
             current = msgspec.structs.replace(server, site=site, since=wanted - 1)
-            timing = step.activation.timing(current, wanted, step.document)
-            timing = msgspec.structs.replace(timing, when=when, step=step.number)
             yield Restart(
                 server,
                 _with_fallbacks(programs, server),
-                timing,
-                cause,
+                step.delay(step.activation.timing(current, wanted, step.document)),
+                step.cause,
                 *step.activation.conditions(current, wanted),
                 step.is_own,
                 new_site=site,
                 new_document=step.document,
             )
+
+
+def step_restart_after_joining(step: Step, server: Server, owed: objects.RestartConditions) -> Restart:
+    """Return the restart that a server owes if it enrolls before a step of a migration begins."""
+    timing = step.delay(step.activation.simulate_timing(server, owed, step.document))
+    programs = _mark_uncertain(step.programs[server.name])
+    return Restart(server, programs, timing, step.cause, owed, None, step.is_own, new_document=step.document)
 
 
 def _changes_roles(programs: Programs) -> bool:

@@ -650,10 +650,15 @@ async def plan_migration(
     caller: context.Caller | None = None,
     *,
     is_abort: bool = False,
+    start: model.Document | None = None,
 ) -> steps.MigrationPlan:
-    """Return the steps of a migration from the active document to `goal`."""
+    """Return the steps of a migration to `goal`, from the active document or from a `start` that is about to replace it."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
     observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
+    if start is not None:
+        live = (msgspec.structs.replace(observed.live[0], document=start), *observed.live[1:])
+        observed = msgspec.structs.replace(observed, live=live)
+        return await plan.run_in_thread_if_large(ctx.state, steps.plan_migration, start, goal, observed)
     inputs = (await plan.run_in_thread_if_large(ctx.state, model.canonical, goal), observed)
     return await plan.compute_cached(
         ctx,

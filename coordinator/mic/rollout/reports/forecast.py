@@ -157,6 +157,7 @@ async def _restarts(
     staged = await _staged(ctx, after, revisions)
     joining = [] if staged is None else list(_late_enrolling_servers(ctx, after, staged.record, revisions))
     steps = [step async for step in _later_steps(ctx, after, proposal, is_staged=staged is not None)]
+    uninstalled = list(_step_restarts_of_unenrolled_servers(ctx, after, steps))
     starts_migration = any(step.is_own for step in steps) or bool(proposal and proposal.migration_steps)
     if steps and steps[0].number == 1 and steps[0].is_own:
         staged = _first_step(after, steps.pop(0), revisions)
@@ -182,6 +183,7 @@ async def _restarts(
         if starts_migration:
             found = [projection.mark_as_first_step(restart) for restart in found]
         found += (restart for step in steps for restart in projection.later_step_restarts(step, servers))
+        found += uninstalled
         return [
             *found,
             *handovers.follower_restarts(found, servers, _documents(revisions, servers, final), standbys),
@@ -243,19 +245,43 @@ def _late_enrolling_servers(
     wanted = revisions.document(record.version.revision)
     for name, site in topology.site_by_server(after.document).items():
         if name not in enrolled:
-            server = projection.Server(
-                names.ServerId(""),
-                name,
-                site,
-                False,
-                active,
-                active,
-                False,
-                messages.PROTOCOL,
-                is_installed=False,
-            )
+            server = _unenrolled_server(name, site, active)
             window = "" if record.ignores_window else conditions.window_of(ctx, record.policy, wanted, site)
             yield server, objects.RestartConditions(window, record.policy.keep, record.policy.keep_per)
+
+
+def _step_restarts_of_unenrolled_servers(
+    ctx: context.RequestContext, after: mic_state.State, steps: Sequence[projection.Step]
+) -> Iterator[projection.Restart]:
+    """Yield the restarts that servers owe if they enroll before these steps of a migration begin."""
+    record, previous = after.latest_rollout.in_progress, after.document
+    if record is None or not steps:
+        return
+    enrolled = membership.by_name(ctx.state.content)
+    for step in steps:
+        sites = {**topology.site_by_server(previous), **topology.site_by_server(step.document)}
+        for name, site in sites.items():
+            actions = {program.action for program in step.programs.get(name, ())}
+            if name not in enrolled and actions - {forecast.START}:
+                window = conditions.window_of(ctx, record.policy, step.document, site)
+                owed = objects.RestartConditions(window, record.policy.keep, record.policy.keep_per)
+                server = _unenrolled_server(name, site, after.version.revision)
+                yield projection.step_restart_after_joining(step, server, owed)
+        previous = step.document
+
+
+def _unenrolled_server(name: names.ServerName, site: names.SiteName, revision: int) -> projection.Server:
+    return projection.Server(
+        names.ServerId(""),
+        name,
+        site,
+        False,
+        revision,
+        revision,
+        False,
+        messages.PROTOCOL,
+        is_installed=False,
+    )
 
 
 def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> int:
@@ -381,10 +407,15 @@ async def _later_steps(
     has_begun = is_staged or (bool(steps) and migration.done > 0)
     earlier = ctx.state.latest_rollout.migration
     is_own = bool(steps) or earlier is None or earlier.back != migration.back
+    # The remaining steps follow a change that joins the migration, and may restart the programs that it starts.
+    start = after.document if proposal and proposal.merged and not proposal.is_unchanged else None
     if not steps:
         destination, is_abort = documents.ends(migration)[1], migration.back and not migration.done
-        steps = (await engine.plan_migration(ctx, destination, migration.stranded, is_abort=is_abort)).steps
-    previous = [ctx.state.document, *(step.document for step in steps)]
+        rest = await engine.plan_migration(
+            ctx, destination, migration.stranded, is_abort=is_abort, start=start
+        )
+        steps = rest.steps
+    previous = [start or ctx.state.document, *(step.document for step in steps)]
     for index, step in enumerate(steps):
         number = migration.done + is_staged + 1 + index - has_begun
         if step.plan is not None and index >= has_begun:
