@@ -8,6 +8,7 @@ import re
 import shlex
 
 import msgspec
+import yaml
 
 from coordinator.cli import main, session
 from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
@@ -167,7 +168,10 @@ class World:
         result = how.pop("run", self.tiercast)(*words, *as_json, **how)
         request.forecast = forecasts.read(result.output)
         request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
-        request.status, request.output = result.status, result.output + result.errors
+        request.output = result.output + result.errors
+        if not request.is_refused and applications.ignores_shared_part(request):
+            applications.use_active_timing(request, self.shown_document("active"))
+        request.status = result.status  # until now, the checker postpones what depends on the response
         self.checker.answered(request)
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
@@ -195,6 +199,18 @@ class World:
         self.first_names |= {name: first for first, name in naming.current(wanted).items()}
         pathlib.Path(file).write_text(document.written(wanted))
         return file
+
+    def shown_document(self, revision):
+        """Return the source of a revision. The result is None if the command fails, and empty if the source is lost."""
+        shown = self.tiercast("show", revision, "--document", quiet=True)
+        if shown.status:
+            return None
+        if "variables" not in shown.output:
+            return {}
+        try:
+            return json.loads(shown.output)
+        except json.JSONDecodeError:  # Tiercast writes YAML if it combines the sections of two files
+            return yaml.load(shown.output, yaml.CSafeLoader)
 
     def role_of(self, process):
         role = process.environment["TIERCAST_ROLE"]

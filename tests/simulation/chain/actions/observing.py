@@ -6,8 +6,6 @@ import json
 import re
 import zoneinfo
 
-import yaml
-
 from tests.simulation.chain import document, naming, registry, teams
 from tests.simulation.chain.promises import (
     addresses,
@@ -59,7 +57,7 @@ def _check_active_document(world):
         own = applications.view(world.records, "shop")
         releases.check_revert(own, int(shown["variables"]["version"]), KERNEL.now)
     elif shown is not None:
-        releases.check_source(world.records, lambda: _shown_document(world, "active"))
+        releases.check_source(world.records, lambda: world.shown_document("active"))
 
 
 def _is_at_rest(records, since):
@@ -173,7 +171,7 @@ def _programs(world, revision, server):
     """Return the programs of a server in the document that the operator is shown for a revision."""
     known = world.notes.setdefault("revisions", {})
     if revision not in known:
-        shown = _shown_document(world, revision.rpartition("r")[2])
+        shown = world.shown_document(revision.rpartition("r")[2])
         if shown is None or ("variables" in shown and is_migrating(world)):
             return {}  # the active revision is shown with the migration's final document
         if "site_templates" in shown or "applications" in shown:
@@ -188,20 +186,8 @@ def _programs(world, revision, server):
     }
 
 
-def _shown_document(world, revision):
-    shown = world.tiercast("show", revision, "--document", quiet=True)
-    if shown.status:
-        return None
-    if "variables" not in shown.output:
-        return {}
-    try:
-        return json.loads(shown.output)
-    except json.JSONDecodeError:  # Tiercast writes YAML if it combines the sections of two files
-        return yaml.load(shown.output, yaml.CSafeLoader)
-
-
 def is_active(world, wanted):
-    return _is_shown_as(world, wanted, _shown_document(world, "active"))
+    return _is_shown_as(world, wanted, world.shown_document("active"))
 
 
 def _is_shown_as(world, wanted, shown):

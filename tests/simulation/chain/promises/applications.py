@@ -79,6 +79,33 @@ def note_progress(request, output):
             _include(request, team)
 
 
+def ignores_shared_part(request):
+    """Return whether `--app` has applied one section of a file whose shared part is not active, as after an undo."""
+    return bool(re.search("the file also differs in: .*the part outside `applications`", request.output))
+
+
+def use_active_timing(request, active):
+    """Give a request the sites' windows and the `rollout` section of the `active` source, instead of those of its file."""
+    if not active:
+        return
+    request.document = wanted = copy.deepcopy(request.document)
+    if wanted.get("rollout", {}) != active.get("rollout", {}):
+        wanted["rollout"] = active.get("rollout", {})
+    for name, site in wanted["sites"].items():
+        if name in active["sites"] and site.get("window", []) != (window := _site_window(active, name)):
+            site["window"] = window
+    request.parts = {team: (teams.as_seen_by(wanted, team), own) for team, (_, own) in request.parts.items()}
+
+
+def _site_window(source, name):
+    """Return the periods that a source gives a site, directly or through a site template."""
+    site = source["sites"][name]
+    while "window" not in site and "like" in site:
+        site = source["site_templates"][site["like"]]
+    window = site.get("window", [])
+    return [window] if isinstance(window, str) else window
+
+
 def note_result(records, request):
     """Check the response to a request. Only the response shows whether the change is a migration, or is no change."""
     _check_accepted(records, request)

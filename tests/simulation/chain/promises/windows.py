@@ -226,7 +226,8 @@ def _is_in_time(stopped, records, role, setting, old, new):
     if any(
         "--window" not in one.words and window for one, window in windows
     ):  # it follows the active document
-        undone = records.accepted() if any(map(changes.can_undo, later)) else later
+        is_undone = any(map(changes.can_undo, later)) or _is_shared_part_undone(records, asking[0], stopped)
+        undone = records.accepted() if is_undone else later
         windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
     if any(is_open(records, one, window, stopped) for one, window in windows):
         return True
@@ -234,6 +235,15 @@ def _is_in_time(stopped, records, role, setting, old, new):
         _releases(records, one, stopped) or _hurries_pin(records, one, asking[0], stopped) for one in later
     )
     return is_released and records.excuse("P2: unless the plan said so")
+
+
+def _is_shared_part_undone(records, waiting, stopped):
+    """Return whether `default` was undone while a change was waiting. The section of `default` has the sites' windows."""
+    return any(
+        one.kind in {"abort", "rollback"} and one.option("app") == "default"
+        for one in (records.unrestricted or records).before(stopped.stopped_at).accepted()
+        if one.number > waiting.number
+    )
 
 
 def window_of(request, site):
