@@ -52,9 +52,9 @@ def follow_renames(merged: model.Document, origins: Sequence[model.Document]) ->
     `origins` may have renamed a role while another has added or restored a reference to it. A reference that does not
     resolve in an origin either stays as it is.
     """
+    expanded = expansion.expand(merged, earlier=origins[0])  # reuses the roles that the merge has left alone
     if not (broken := _unresolved_references(merged)):
         return merged
-    expanded = expansion.expand(merged)
     name_by_identity = {one.identity: name for name, one in expanded.roles.items() if one.server}
     new_names: dict[names.RoleName, names.RoleName] = {}
     for origin in origins:

@@ -12,7 +12,7 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
 from coordinator.config.changes import data_sets, text_merge
-from coordinator.config.migration import merge
+from coordinator.config.migration import merge, role_references
 from coordinator.config.reading import application_sections, content_merge
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces, secret_pins
@@ -54,6 +54,8 @@ async def merge_change(
     findings = await plan.run_in_thread_if_large(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
+    origins = origin, ctx.state.document, destination, requested.document
+    result = await plan.run_in_thread_if_large(requested, _follow_renames, result, origins)
     await check_groups(ctx, result.active, result.goal)
     origin_texts, destination_texts, warning = await _merged_source_files(
         ctx, requested, (origin, destination), result
@@ -69,6 +71,11 @@ async def merge_change(
         return after, requested
     document = await document_source.prepare_generated(ctx, result.active, after.texts_of(result.active))
     return after, msgspec.structs.replace(document, warnings=requested.warnings)
+
+
+def _follow_renames(result: merge.MergeResult, origins: tuple[model.Document, ...]) -> merge.MergeResult:
+    documents = result.active, result.goal, result.base
+    return merge.MergeResult(*(role_references.follow_renames(one, origins) for one in documents))
 
 
 async def check_groups(ctx: context.RequestContext, active: model.Document, goal: model.Document) -> None:

@@ -21,6 +21,7 @@ from coordinator.config import (
     release_labels,
     secret_references,
 )
+from coordinator.config.migration import role_references
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
@@ -166,6 +167,9 @@ async def transplant_change(
     )
     flat = release_labels.with_releases(
         flat, release_labels.of_document((origin if is_upgrade else onto).document)
+    )
+    flat = await plan.run_in_thread_if_large(
+        onto, role_references.follow_renames, flat, (onto.document, origin.document)
     )
     if not all_have_sources(onto, common, origin):
         return await validate_combination(ctx, flat, ())

@@ -14,7 +14,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import application_parts, equivalence, model, topology
-from coordinator.config.migration import merge
+from coordinator.config.migration import merge, role_references
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
@@ -116,7 +116,8 @@ def _without_release(
         return None
     altered = application_parts.changed_applications(release, requested)
     unchanged = {name for name in owners if name not in altered}
-    return application_parts.merge_applications(result.active, active, unchanged)
+    merged = application_parts.merge_applications(result.active, active, unchanged)
+    return role_references.follow_renames(merged, documents)
 
 
 def _with_same_copies(document: model.Document, others: Sequence[model.Document]) -> model.Document:
@@ -138,6 +139,9 @@ async def _with_roles_of(
 ) -> _Prepared:
     flat = await plan.run_in_thread_if_large(
         active, application_parts.merge_applications, active.document, origin.document, (application,)
+    )
+    flat = await plan.run_in_thread_if_large(
+        active, role_references.follow_renames, flat, (active.document, origin.document)
     )
     return await composition.validate_combination(ctx, flat, ())
 

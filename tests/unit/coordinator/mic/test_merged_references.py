@@ -1,0 +1,126 @@
+"""A reference keeps its role when one change renames that role and another change adds or restores the reference."""
+
+import json
+
+import pytest
+import yaml
+
+from coordinator.apitypes import base, migration
+from coordinator.config import expansion
+from coordinator.mic.state import keys
+from coordinator.store import commands
+from tests.support import two_teams
+from tests.support.two_teams import NIGHT, settings
+
+pytestmark = pytest.mark.anyio
+NORTH = "10.7.1.1"
+NEW_ADDRESS = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
+STAGED = {"stages": ("site:north", "rest")}
+
+
+def source(database="db", reference="", signs="1", *changes):
+    """Return a chain in which the shop has a database, to which the signs may refer."""
+    command = ["signs", "{var:signs}", *([f"{{address:{reference}}}"] if reference else [])]
+    sections = settings(
+        shop={"templates": {"database": {"type": "process", "params": {"command": ["database"]}}}},
+        signs={"templates": {"signs": {"params": {"command": command}}}},
+    )
+    branch = {"roles": {database: {"like": "database"}}, "structure": {"a": [database, "shop", "signs"]}}
+    return two_teams.source("1", signs, sections, {"site_templates": {"branch": branch}}, *changes)
+
+
+def command_of(document, role="north-signs"):
+    return list(expansion.expand(document).roles[role].running_params["command"])
+
+
+async def delete_source(teams, after=0):
+    deletions = (commands.delete_prefix(keys.document(one)) for one in teams.ctx.state.records if one > after)
+    await teams.world.store.commit(commands.Txn((), tuple(deletions)))
+
+
+async def assert_ends_with(teams, database):
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    assert await teams.releases() == []
+    assert database in teams.ctx.state.document.roles
+    assert command_of(teams.ctx.state.document) == ["signs", "1", NORTH]
+
+
+@pytest.mark.parametrize("options", [{}, STAGED], ids=["at once", "staged"])
+async def test_the_prepared_revision_combines_a_new_reference_with_a_staged_rename(options):
+    teams = await two_teams.Teams().open(source())
+    await teams.change(source("store"), 2, **STAGED)
+    await teams.change(source("db", "db"), 2, application="signs", **options)
+    prepared = await teams.ctx.document(teams.ctx.state.prepared.record.revision)
+    assert "north-store" in prepared.roles
+    assert command_of(prepared) == ["signs", "1", NORTH]
+    assert (await teams.steer("abort", application="shop"))[0] == ""
+    await assert_ends_with(teams, "north-db")
+    assert await teams.text() == source("db", "db")
+
+
+async def test_a_staged_reference_follows_a_rename_without_source_files():
+    teams = await two_teams.Teams().open(source())
+    await teams.change(source("db", "db"), 2, **STAGED)
+    await delete_source(teams)
+    await teams.change(source("store"), 2)
+    await assert_ends_with(teams, "north-store")
+
+
+async def test_an_abort_restores_a_reference_to_a_role_that_another_section_has_renamed():
+    def with_cache(name, reference):
+        cache = {"type": "process", "runs_with": "shop", "params": {"command": ["cache"]}}
+        return source("db", reference, "1", settings(shop={"templates": {name: cache}}, signs=NIGHT))
+
+    teams = await two_teams.Teams().open(with_cache("cache", "north-shop--cache"))
+    await teams.change(with_cache("cache", ""))
+    await teams.change(with_cache("memory", ""))
+    assert (await teams.steer("abort", application="signs"))[0] == ""
+    await assert_ends_with(teams, "north-shop--memory")
+
+
+async def test_a_section_that_is_compiled_with_an_outdated_source_follows_a_rename():
+    teams = await two_teams.Teams().open(source())
+    backed_up = teams.ctx.state.version.revision
+    await teams.change(source("store"))
+    await delete_source(teams, backed_up)
+    section = {"applications": {"signs": yaml.safe_load(source("db", "db"))["applications"]["signs"]}}
+    await teams.change(json.dumps(section), application="signs")
+    await assert_ends_with(teams, "north-store")
+
+
+@pytest.mark.parametrize(("application", "database"), [("signs", "north-store"), ("shop", "north-db")])
+async def test_a_rollback_without_source_files_keeps_a_reference_to_a_renamed_role(application, database):
+    teams = await two_teams.Teams().open(source("db", "db"))
+    earlier = teams.ctx.state.version.revision
+    await teams.change(source("store", "store", "2" if application == "signs" else "1"))
+    await delete_source(teams)
+    await teams.answer(base.Verb.ROLLBACK, base.Rollback(application=application, to=earlier))
+    await assert_ends_with(teams, database)
+
+
+async def test_a_reference_works_before_the_staged_rename_that_its_file_contains():
+    teams = await two_teams.Teams().open(source())
+    await teams.change(source("store"), 2, **STAGED)
+    await delete_source(teams)
+    await teams.change(source("store", "store"), 2)
+    assert "north-db" in teams.ctx.state.document.roles
+    assert command_of(teams.ctx.state.document) == ["signs", "1", NORTH]
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+@pytest.mark.parametrize(
+    ("start", "goal"),
+    [(("db", ""), ("store", "")), (("db", "db"), ("db", ""))],
+    ids=["the migration renames", "the change renames"],
+)
+async def test_a_change_during_a_migration_keeps_a_reference_to_a_renamed_role(start, goal, is_aborted):
+    teams = await two_teams.Teams().open(source(*start))
+    await teams.change(source(*goal, "1", NEW_ADDRESS), 0, steps=-1)
+    await teams.change(source("store", "" if start[1] else "store", "1", NEW_ADDRESS), 0)
+    if is_aborted:
+        await teams.answer(base.Verb.MIGRATE, migration.Act(act="cancel"))
+    await teams.run(60)
+    assert teams.ctx.state.latest_rollout.in_progress is None
+    assert expansion.unresolved_programs(teams.ctx.state.document) == []
+    if is_aborted:
+        assert command_of(teams.ctx.state.document) == ["signs", "1", NORTH]
