@@ -33,8 +33,13 @@ def hold(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> ob
     )
 
 
+def share_bytes(ctx: context.RequestContext) -> int:
+    """Return the size that a list may have in a target in which every application has such a list."""
+    return limits.LISTED_BYTES // (len(tracks.application_names(ctx.root.state)) + 1)
+
+
 def fitting_prefix(ctx: context.RequestContext, entries: Sequence[_Text]) -> Sequence[_Text]:
-    """Return as many entries of a plain list as fit into a target in which every application has such a list."""
-    share = limits.LISTED_BYTES // (len(tracks.application_names(ctx.root.state)) + 1)
+    """Return as many entries of a plain list as fit into its share of the target."""
+    share = share_bytes(ctx)
     sizes = itertools.accumulate(len(entry) + 2 for entry in entries)
     return entries[: sum(size <= share for size in sizes)]

@@ -1,4 +1,4 @@
-"""Encodes a large set of servers as ranges of their sorted IDs. The module is pure.
+"""Encodes a large set of servers as ranges of their sorted IDs or names. The module is pure.
 
 The encoding is the compressed list of the bounds at which a range begins or ends, and each bound is the shortest prefix
 that separates two neighbouring IDs. Unlike the bitmap of a pending change, it needs no document, so it stays valid from
@@ -11,10 +11,8 @@ import itertools
 import zlib
 from collections.abc import Collection, Iterable
 
-from coordinator import names
 
-
-def encode(selected: Collection[names.ServerId], known: Iterable[names.ServerId]) -> bytes:
+def encode(selected: Collection[str], known: Iterable[str]) -> bytes:
     """Return ranges that contain the `selected` servers and none of the other `known` ones."""
     chosen, bounds, previous = frozenset(selected), list[str](), ""
     for server in sorted(chosen.union(known)):

@@ -8,7 +8,7 @@ the same serial number, they are in conflict.
 """
 
 import enum
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -218,6 +218,14 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     """All queued servers as `id_ranges`, if there are too many for `queued`. That list then serves older agents."""
     uninstalled: tuple[names.ServerName, ...] = ()
     """The servers that have never connected. Their replicas do not count when the servers work out their turns."""
+    uninstalled_ranges: bytes = b""
+    """The names of those servers as `id_ranges`, if there are too many for `uninstalled`."""
+
+    def uninstalled_among(self, servers: Iterable[names.ServerName]) -> frozenset[names.ServerName]:
+        """Return the `servers` that have never connected."""
+        listed, ranges = frozenset(self.uninstalled), self.uninstalled_ranges
+        found = (one for one in servers if one in listed or id_ranges.contains(ranges, one))
+        return frozenset(found if listed or ranges else ())
 
     def is_queued(self, server: names.ServerId) -> bool:
         """Return whether a server waits for replicas which its site relay cannot see."""

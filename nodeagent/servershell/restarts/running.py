@@ -565,8 +565,7 @@ class RevisionTracker:
             owed, period = msgspec.structs.replace(owed, forced=True, ignores_offline=True), ""
         pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
         restart_policy = move.target.restart_policy or objects.RestartPolicy("")
-        absent = frozenset(restart_policy.uninstalled) - {own.name}
-        read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own.site, absent)
+        read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own, restart_policy)
         switch = planning.Switch(own, pointer, old, new, read_whole)
         if self.documents.has_several_applications:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
@@ -587,7 +586,7 @@ class RevisionTracker:
         )
 
     def _read_whole(
-        self, digest: names.Digest, body: bytes, site: names.SiteName, absent: frozenset[names.ServerName]
+        self, digest: names.Digest, body: bytes, own: objects.Admission, restart_policy: objects.RestartPolicy
     ) -> expansion.Expanded:
         digests = self.content.digest, digest
         if self._whole is None or self._whole[0] != digests:
@@ -595,7 +594,8 @@ class RevisionTracker:
                 expansion.expand(model.decode(one), referring=False)
                 for one in (self._verifier.bodies.get(self.content.digest) or body, body)
             )
-            self._whole = digests, replica_sets.without_added_replicas(current, wanted, site)
+            self._whole = digests, replica_sets.without_added_replicas(current, wanted, own.site)
+        absent = restart_policy.uninstalled_among(self._whole[1].by_server) - {own.name}
         return replica_sets.without_servers(
             self.documents.restrict_to(self._whole[1], self.application), absent
         )

@@ -25,6 +25,9 @@ SKEW_S = 60.0  # a server whose window opens this soon may already be restarting
 QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists
 DOCUMENTS_KEPT = 4  # the servers that restart at one time run few different revisions
 _UNQUEUED = "its restart may ignore --keep, because too many older agents are waiting"
+_MISCOUNTED = (
+    "--keep may count replicas on servers that were never installed, because there are too many of those"
+)
 
 _Reason = restart_gate.Reason
 
@@ -57,26 +60,43 @@ async def update_restart_policy(
     window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
     if not ctx.settled:
         return window
-    has_turns = any(owed.conditions.keep for owed in owing.values())
-    window = msgspec.structs.replace(
-        window, uninstalled=_uninstalled_servers(ctx, state) if has_turns else ()
-    )
+    in_turn = [server for server, owed in owing.items() if owed.conditions.keep]
+    uninstalled = _uninstalled_servers(ctx, state) if in_turn else frozenset()
+    window = _with_uninstalled(ctx, state, window, uninstalled)
     gate = _SchedulingPass(ctx, state, window, owing)
     await gate.prepare()
     queued = gate.queue()
     cleared = gate.clear(queued)
-    ctx.rollout_progress.replica_notes = dict(gate.notes)
+    notes = ctx.rollout_progress.replica_notes = dict(gate.notes)
+    for server in in_turn if window.uninstalled_among(uninstalled) != uninstalled else ():
+        notes[server] = "; ".join(filter(None, (notes.get(server), _MISCOUNTED)))
     # The other cleared servers follow when these have restarted.
     window = msgspec.structs.replace(window, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS]))
     return _with_queue(ctx, window, sorted(queued))
 
 
-def _uninstalled_servers(ctx: context.RequestContext, state: mic_state.State) -> tuple[names.ServerName, ...]:
-    """Return the servers with roles that have never connected, as far as they fit into the target."""
+def _uninstalled_servers(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerName]:
+    """Return the servers with roles that have never connected."""
     targets = ctx.convergence.targets
     installed = {entry.name for server, entry in targets.items() if health.has_ever_connected(ctx, server)}
-    placed = {name for name, roles in state.expanded.by_server.items() if roles}
-    return tuple(server_lists.fitting_prefix(ctx, sorted(placed - installed)))
+    return frozenset(name for name, roles in state.expanded.by_server.items() if roles) - installed
+
+
+def _with_uninstalled(
+    ctx: context.RequestContext,
+    state: mic_state.State,
+    window: objects.RestartPolicy,
+    uninstalled: Collection[names.ServerName],
+) -> objects.RestartPolicy:
+    """Write the servers that have never connected into a restart policy. If neither their names nor their ranges fit,
+    the policy lists only some of them.
+    """
+    listed = tuple(server_lists.fitting_prefix(ctx, sorted(uninstalled)))
+    if len(listed) < len(uninstalled):
+        known = (*state.document.servers, *(entry.name for entry in ctx.convergence.targets.values()))
+        if len(ranges := id_ranges.encode(uninstalled, known)) <= server_lists.share_bytes(ctx):
+            return msgspec.structs.replace(window, uninstalled=(), uninstalled_ranges=ranges)
+    return msgspec.structs.replace(window, uninstalled=listed, uninstalled_ranges=b"")
 
 
 def _with_queue(
@@ -293,7 +313,8 @@ class _SchedulingPass:
         }
         for server in opening:  # their reports may still be on the way
             self._spend(server)
-        installed = replica_sets.without_servers(self._state.expanded, self._restart_policy.uninstalled)
+        absent = self._restart_policy.uninstalled_among(self._state.expanded.by_server)
+        installed = replica_sets.without_servers(self._state.expanded, absent)
         layout = replica_sets.ReplicaDistribution(installed, self._restart_policy.promoted)
         unfinished = {
             self._view.targets[server].name

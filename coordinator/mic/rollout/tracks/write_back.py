@@ -133,7 +133,8 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
 
 def _without_delays(joint: objects.RestartPolicy) -> objects.RestartPolicy:
     """Return the settings of the joint track without the lists that each application maintains for itself."""
-    return _replace(joint, queued=(), queued_ranges=b"", frozen=(), cleared=None, pending=(), uninstalled=())
+    joint = _replace(joint, uninstalled=(), uninstalled_ranges=b"")
+    return _replace(joint, queued=(), queued_ranges=b"", frozen=(), cleared=None, pending=())
 
 
 def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_state.State) -> _Latest:

@@ -3,6 +3,8 @@
 The tests lower that limit, so that a few simulated servers exceed it.
 """
 
+import types
+
 import msgspec
 import pytest
 
@@ -11,10 +13,11 @@ from coordinator.apitypes import base
 from coordinator.config import expansion
 from coordinator.mic.request import rollout as history
 from coordinator.mic.request import tracks
-from coordinator.mic.restarts import urgent_fixes
+from coordinator.mic.restarts import server_lists, urgent_fixes
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import application_calls, shared_holds, windows
 from coordinator.mic.state import failover
+from coordinator.mic.views import status
 from coordinator.propagation.protocol import by_application
 from tests.support import branches, two_teams
 from tests.support.branches import document
@@ -153,6 +156,64 @@ async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
     await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
     await chain.run(16)
     assert set(chain.target.restart_policy.queued) == {chain.agents[name].id for name in ("d1", "d2")}
+
+
+async def test_an_older_agent_that_does_not_fit_into_the_queue_is_named_in_the_status(chain, monkeypatch):
+    for name in ("d1", "d2"):
+        chain.agents[name].speaks = 7
+    listed, omitted = sorted(chain.agents[name].id for name in ("d1", "d2"))
+    chain.start_s = (20.0, 20.0)
+    await chain.change(document("v2"), 24)
+    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
+    monkeypatch.setattr(limits, "LISTED_BYTES", len(listed) + 2)
+    await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
+    await chain.run(2)
+    assert chain.target.restart_policy.queued == (listed,)
+    assert ["may ignore --keep" in status.reason(chain.ctx, one) for one in (listed, omitted)] == [
+        False,
+        True,
+    ]
+
+
+PLANNED = [f"planned-{number:02}" for number in range(20)]
+
+
+def with_planned_servers(plain):
+    for number, name in enumerate(PLANNED):
+        plain["servers"][name] = {"interfaces": {"lan": f"10.2.0.{100 + number}"}}
+        plain["roles"][f"shop{name}"] = {"like": "shop"}
+        plain["structure"]["a"][name] = [f"shop{name}"]
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "known"), [(1000, PLANNED), (30, PLANNED), (0, [])], ids=["names", "ranges", "no room"]
+)
+async def test_servers_that_were_never_installed_are_all_listed_or_the_status_says_so(
+    chain, monkeypatch, size_bytes, known
+):
+    await chain.change(document(change=with_planned_servers), 10)
+    monkeypatch.setattr(limits, "LISTED_BYTES", size_bytes)
+    await chain.change(document("v2", change=with_planned_servers), 10, **NIGHT)
+    assert chain.target.restart_policy.uninstalled_among(chain.ctx.state.document.servers) == set(known)
+    assert ("never installed" in status.reason(chain.ctx, chain.agents["b1"].id)) == (not known)
+
+
+async def test_the_applications_share_the_room_for_lists(monkeypatch):
+    teams = await two_teams.Teams().open(source())
+    monkeypatch.setattr(limits, "LISTED_BYTES", 8 * (len(tracks.application_names(teams.ctx.state)) + 1))
+    assert server_lists.fitting_prefix(teams.ctx, ["a1", "a2", "a3"]) == ["a1", "a2"]
+
+
+async def test_promoted_standbys_that_do_not_fit_are_counted_in_the_log(chain, monkeypatch):
+    monkeypatch.setattr(limits, "LISTED_BYTES", 3)
+    expanded = expansion.expand(document(change=branches.with_standby))
+    chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
+    chain.ctx.component(failover.FailoverState).instances = {("a2", "shopa2"): "active"}
+    logged = []
+    monkeypatch.setattr(
+        windows, "_LOG", types.SimpleNamespace(warning=lambda _text, **fields: logged.append(fields))
+    )
+    assert (windows.promoted_servers(chain.ctx), logged) == ((), [{"omitted": 1}])
 
 
 async def test_every_promoted_standby_is_listed(chain, monkeypatch):
