@@ -265,6 +265,15 @@ async def test_a_change_replaces_an_unconfirmed_migration_if_it_starts_now_or_ke
     assert chain.versions() == "v3 v3 v3 v3 v3 v3"
 
 
+async def test_a_rollback_replaces_an_unconfirmed_migration_only_if_it_starts_now():
+    chain = await chain_with_unconfirmed_migration()
+    code, _ = await chain.ask(Verb.ROLLBACK, base.Rollback(replace=True, steps=-1, **NIGHT))
+    assert (code, chain.target.unconfirmed is not None) == ("conflict", True)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(replace=True, steps=-1)))[0] == ""
+    await chain.run(60)
+    assert (chain.versions(), chain.agents["a2"].shop[1]) == ("v1 v1 v1 v1 v1 v1", "10.2.0.12")
+
+
 async def test_the_setting_replace_does_not_end_an_unconfirmed_migration():
     replacing = {"rollout": {"replace": True}}
     moved = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
