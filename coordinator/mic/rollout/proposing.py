@@ -23,7 +23,7 @@ from coordinator.mic.rollout.actions import engine
 from coordinator.mic.rollout.planning import guards, policy_inputs, strategy
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
-from coordinator.mic.rollout.tracks import overtaking, precedence, request, routing
+from coordinator.mic.rollout.tracks import overtaking, pins, precedence, request, routing
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.support import wording
 
@@ -96,7 +96,7 @@ async def propose(
         amendment=await precedence.describe_amendment(ctx, document, course.staged),
         is_pin_or_rotation=course.is_pin_or_rotation,
         replaces=course.replaces,
-        hurried=await precedence.servers_waiting_for_pin(ctx, change),
+        hurried=await pins.servers_waiting_for_pin(ctx, change),
         request_warnings=tuple(one for one in change_plan.warnings if one not in rule_warnings),
     )
 

@@ -22,7 +22,7 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import engine, owed_records, transaction, undo_notes
 from coordinator.mic.rollout.planning import conditions, guards, strategy, team_limits
-from coordinator.mic.rollout.reports import forecast
+from coordinator.mic.rollout.reports import forecast, unused_options
 from coordinator.mic.rollout.tracks import composition, request, scopes, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.propagation.protocol import restarts
@@ -227,12 +227,13 @@ async def response_with_plan(
             await plan_for_display(ctx, proposal.plan, document),
             uninterrupted=forecast.uninterrupted_roles(ctx, proposal, predicted),
         )
+    unused = await unused_options.warnings(ctx, proposal)
     return msgspec.structs.replace(
         response,
         plan_text=forecast_text.append_forecast(plan_text(proposal, page.text), predicted),
         forecast=predicted,
         left_out=page.left_out,
-        warnings=(*_warnings(txn, proposal), *response.warnings),
+        warnings=(*unused, *_warnings(txn, proposal), *response.warnings),
         applications=proposal.applications,
     )
 
@@ -440,15 +441,6 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
     if len(warnings) > WARNINGS:
         yield wording.and_more(len(warnings) - WARNINGS, "warning")
-    if proposal.request.withdraws_release:
-        if proposal.request.options.is_given:
-            yield "a staged release is withdrawn immediately, so --stages, --by, --window and --confirm have no effect"
-    elif (
-        proposal.is_unchanged
-        and proposal.request.options.urgent
-        and (hint := _hint_to_hurry(txn.ctx, proposal))
-    ):
-        yield f"--urgent found nothing to change; {guards.scope_hint_to_application(hint, txn.ctx.track)}"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.site_by_server(proposal.document.document).keys() - enrolled.keys()):
         yield f"not installed yet: {wording.listing(missing)}; each server receives the revision when it joins"
@@ -469,17 +461,6 @@ def _confirmation_warnings(txn: transaction.Transaction, proposal: request.Propo
         yield "the --confirm timer keeps running while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
         yield "the --confirm timer expires before the last stage begins, so confirm while the stages are running"
-
-
-def _hint_to_hurry(ctx: context.RequestContext, proposal: request.Proposal) -> str:
-    """Return how to hurry the waiting change that an urgent request has merely repeated, if a change is waiting."""
-    if proposal.hurried:
-        return ""
-    if proposal.staged is not None and proposal.requested.digest != proposal.document.digest:
-        return "to start the staged release itself now, without its stages, add --replace"
-    if any(one.conditions.period for one in pending.restarts_by_server(ctx).values()):
-        return "to start all waiting changes now, run `tiercast rollout resume --now`"
-    return ""
 
 
 def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:

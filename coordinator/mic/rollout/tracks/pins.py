@@ -2,14 +2,16 @@
 
 import anyio.to_thread
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.config.changes import diff
 from coordinator.config.reading import section_index, site_variables
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout.tracks import composition
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout.rules import policy
+from coordinator.mic.rollout.tracks import composition, request
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
 
@@ -34,6 +36,53 @@ async def is_pin_revision(ctx: context.RequestContext, revision: int) -> bool:
     """Return whether a stored revision differs from the one before it only by a pin."""
     before = await kept_source.files_of_revision(ctx, history.previous_revision(ctx, revision))
     return bool(await find_edits(before, before, await kept_source.files_of_revision(ctx, revision)))
+
+
+async def servers_waiting_for_pin(
+    ctx: context.RequestContext, change: request.ChangeRequest
+) -> frozenset[names.ServerName]:
+    """Return the servers that an urgent request hurries if it repeats the active document: those that wait for their
+    window to start the last change, provided that this change is a pin.
+    """
+    if not change.options.urgent or change.kind is not policy.Kind.APPLY or len(ctx.applications) > 1:
+        return frozenset()
+    revision, targets = ctx.state.last_change.revision, ctx.convergence.targets
+    waiting = {
+        targets[server].name: restart.conditions
+        for server, restart in pending.restarts_by_server(ctx).items()
+        if restart.conditions.period and revision in restart.changes
+    }
+    if not waiting or any(one.together for one in waiting.values()):
+        return frozenset()
+    return frozenset(waiting if await is_pin_revision(ctx, revision) else ())
+
+
+async def only_waiting_application(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
+) -> str:
+    """Return the application whose pin an urgent request for the unchanged whole document must mean, or an empty string.
+
+    The pin must be the caller's, and no other application may wait. A request that has itself made a later change is
+    only being run again. If a release is staged or halted, the request might mean that release, or would override it.
+    """
+    releases = (one for latest in ctx.state.tracks.values() for one in latest.unfinished)
+    if any(one.is_halted or not one.activated for one in releases):
+        return ""
+    views = (tracks.context_for_track(ctx, name) for name in tracks.application_names(ctx.state))
+    waiting = [
+        one
+        for one in views
+        if any(owed.conditions.period for owed in pending.restarts_by_server(one).values())
+    ]
+    if len(waiting) != 1 or (pin := ctx.state.rollouts.get(waiting[0].state.rollout)) is None:
+        return ""
+    later = (one for one in ctx.state.rollouts.values() if one.version > pin.version)
+    if pin.author != caller.name or (
+        change.digest and any(one.request_digest == change.digest for one in later)
+    ):
+        return ""
+    is_own = pin.applications == (waiting[0].track,)
+    return waiting[0].track if is_own and await servers_waiting_for_pin(waiting[0], change) else ""
 
 
 async def add_to_both(

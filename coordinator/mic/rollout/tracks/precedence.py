@@ -7,14 +7,12 @@ from collections.abc import Collection
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
 from coordinator.config import applications, expansion, model, release_labels, rollout_settings
 from coordinator.config.changes import diff
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, plan, secret_pins
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
-from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, overtaking, pins, request, routing
 from coordinator.mic.state.rollout_record import Record
@@ -181,25 +179,6 @@ async def describe_amendment(
         return None
     release = await _difference(ctx, ctx.state.document, staged.document)
     return request.Amendment(difference, release, await _difference(ctx, now.document, later.document))
-
-
-async def servers_waiting_for_pin(
-    ctx: context.RequestContext, change: request.ChangeRequest
-) -> frozenset[names.ServerName]:
-    """Return the servers that an urgent request hurries if it repeats the active document: those that wait for their
-    window to start the last change, provided that this change is a pin.
-    """
-    if not change.options.urgent or change.kind is not policy.Kind.APPLY or len(ctx.applications) > 1:
-        return frozenset()
-    revision, targets = ctx.state.last_change.revision, ctx.convergence.targets
-    waiting = {
-        targets[server].name: restart.conditions
-        for server, restart in pending.restarts_by_server(ctx).items()
-        if restart.conditions.period and revision in restart.changes
-    }
-    if not waiting or any(one.together for one in waiting.values()):
-        return frozenset()
-    return frozenset(waiting if await pins.is_pin_revision(ctx, revision) else ())
 
 
 # --- replacing --------------------------------------------------------------------------------------------------------

@@ -63,6 +63,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the request is a rollback that undoes the staged rollout in progress, and keeps the active document."""
     withdraw_staged: bool = False
     """Whether a rollback to an application's active section is meant to withdraw its staged release."""
+    other_applications: tuple[str, ...] = ()
+    """If a whole document brings no change, its applications on which no part of the request acts."""
 
     def __post_init__(self) -> None:
         kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}

@@ -171,7 +171,7 @@ async def _divide(
         ):
             return [part]
         await _check_no_edit_is_dropped(ctx, change, new, active)
-        return await _parts_for_unchanged_request(ctx, change, new, repeated)
+        return await _parts_for_unchanged_request(ctx, caller, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
     restored = 0 if restored and history.was_never_active(ctx, restored) else restored
     whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
@@ -456,7 +456,11 @@ async def _part_for_grants(
 
 
 async def _parts_for_unchanged_request(
-    ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, repeated: list[Record]
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: _Prepared,
+    repeated: list[Record],
 ) -> list[ReleasePart]:
     """Return the parts of a request that brings no new change. It can still repeat, hurry or replace earlier releases."""
     result = []
@@ -475,15 +479,23 @@ async def _parts_for_unchanged_request(
     elif change.options.at_once or change.options.replace:
         views = [one for one in tracks.busy_contexts(ctx) if one.track or one.state.latest_rollout.unfinished]
     elif change.options.urgent and (last := ctx.state.rollouts.get(ctx.state.rollout)) is not None:
-        views = [
-            tracks.context_for_track(ctx, name) for name in last.applications if len(last.applications) == 1
-        ]
+        pinned = "" if document.has_new_source else await pins.only_waiting_application(ctx, caller, change)
+        names = (pinned,) if pinned else last.applications
+        views = [tracks.context_for_track(ctx, name) for name in names if len(names) == 1]
     else:
         views = []
     taken = {part.ctx.track for part in result}
     views = [one for one in views if one.track not in taken] or (
         [] if result else [tracks.context_for_track(ctx, tracks.JOINT)]
     )
+    if change.options.urgent and not change.application:
+        covered = {name for one in (*views, *(part.ctx for part in result)) for name in one.applications}
+        others = tuple(name for name in tracks.application_names(ctx.state) if name not in covered)
+        change = msgspec.structs.replace(change, other_applications=others)
+        result = [
+            ReleasePart(one.ctx, msgspec.structs.replace(one.change, other_applications=others), one.document)
+            for one in result
+        ]
     return result + [
         ReleasePart(
             one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document
