@@ -271,6 +271,20 @@ def patient_store(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def patient_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a coordinator in this process active through a stall, which its lease in a real store may not outlast."""
+    monkeypatch.setattr("coordinator.mic.state.leadership.ACTS_S", 400.0)
+    monkeypatch.setattr(limits, "LEASE_TTL_S", 600.0)
+
+
+@pytest.fixture
+def patient_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the Python client on its direct connection through a stall, after which it would otherwise use HTTPS."""
+    monkeypatch.setattr("tiercast.direct.CONNECT_S", 10.0)
+    monkeypatch.setattr("tiercast.direct_connection.PING_S", 60.0)
+
+
+@pytest.fixture
 def seed(pytestconfig: pytest.Config) -> int:
     """For a test that wants one `random.Random`; a test of many seeds parametrises `seed` itself."""
     return int(pytestconfig.option.seed)

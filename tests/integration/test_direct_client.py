@@ -35,7 +35,7 @@ on_both_stores = pytest.mark.parametrize("system", ["memory", "built-in"], indir
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch, request):
+def system(tmp_path, monkeypatch, request, patient_client):
     monkeypatch.setattr(direct, "STABLE_S", 0.05)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 0.1)
     with direct_world.running(tmp_path, built_in=getattr(request, "param", "") == "built-in") as running:
@@ -152,6 +152,7 @@ def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
 def test_an_older_system_gets_no_request_for_its_endpoints_on_every_call(system, monkeypatch):
     monkeypatch.setattr(direct, "RETRY_S", 600)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 600)
+    monkeypatch.setattr(direct, "CALL_WAIT_S", WITHIN_S)  # the first call waits for the discovery
     system.is_older = True
     client = system.client(path="any")
     for number in range(20):
@@ -312,7 +313,7 @@ def test_a_signal_handler_can_use_the_client_that_it_has_interrupted(system):
 FORK = """
 import os, sys, tiercast
 from tiercast import direct
-direct.CALL_WAIT_S = 15
+direct.CALL_WAIT_S = direct.CONNECT_S = 15
 client = tiercast.Client(servers=sys.argv[1], ca=sys.argv[2], token=os.environ["TOKEN"])
 watch = client.watch("a", revision=client.put("a", "parent"))
 next(watch)
@@ -429,11 +430,12 @@ def test_a_watch_from_now_does_not_start_at_an_outdated_revision(system, is_stan
     assert watched.revision >= revision
 
 
-def slow_down(deliver):
-    """Return a function that passes its bytes to `deliver` at 50 kB per second."""
+def slow_down(deliver, line):
+    """Return a function that passes its bytes to `deliver` at 50 kB per second, and advances `line.now` accordingly."""
     queued = bytearray()
 
     def deliver_part():
+        line.now += 0.02
         deliver(bytes(queued[:1000]))
         del queued[:1000]
         if queued:
@@ -452,8 +454,10 @@ def test_a_large_call_on_a_slow_line_outlasts_its_timeout_in_both_directions(sys
     client, value = system.client(retry=0), "x" * 75_000
     client._api._response_s = 1.0
     (session,) = system.direct.sessions
-    session.data_received = slow_down(session.data_received)
-    write = slow_down(session._transport.write)
+    line = types.SimpleNamespace(now=time.monotonic(), monotonic=lambda: line.now)
+    monkeypatch.setattr(direct_connection, "time", line)  # a stall of the line's thread is then no silence
+    session.data_received = slow_down(session.data_received, line)
+    write = slow_down(session._transport.write, line)
     session._outgoing._transport = types.SimpleNamespace(
         write=write, is_closing=session._transport.is_closing
     )

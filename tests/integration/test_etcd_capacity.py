@@ -19,6 +19,7 @@ from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 PATIENT = pytest.mark.usefixtures("patient_store")
+PATIENT_COORDINATOR = pytest.mark.usefixtures("patient_store", "patient_leader")
 MIB = 1024 * 1024
 WITHIN_S = 90
 
@@ -76,7 +77,7 @@ async def test_old_versions_do_not_fill_an_etcd_that_has_no_other_keys(tmp_path)
             assert (await store.scan(b"/same", revision=last.revision - 1)).items
 
 
-@PATIENT
+@PATIENT_COORDINATOR
 async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_when_it_is_full(
     tmp_path, monkeypatch
 ):
@@ -113,7 +114,7 @@ def has_defragmented(cluster):
     return int(cluster.ask("e0", "/v3/maintenance/status")["dbSize"]) < 2 * MIB
 
 
-@PATIENT
+@PATIENT_COORDINATOR
 async def test_the_quota_of_the_keys_grows_with_that_of_etcd(tmp_path):
     with etcd_with_quota(tmp_path, 4 * limits.ETCD_QUOTA_BYTES) as cluster:
         async with coordinator_on(cluster) as (world, served):

@@ -18,7 +18,7 @@ V = base.Verb
 
 
 @pytest.fixture
-def system(tmp_path):
+def system(tmp_path, patient_client):
     with direct_world.running(tmp_path) as running:
         yield running
 
@@ -213,8 +213,7 @@ def test_only_connections_without_a_token_count_against_the_limit_of_the_port(sy
     assert known.receive().code == ""
 
 
-def test_a_connection_that_sends_no_token_is_closed(system, monkeypatch):
-    monkeypatch.setattr(limits, "HELLO_S", 1.0)
+def test_a_connection_that_sends_no_token_is_closed(system):
     assert system.peer(None).receive().code == "timed_out"
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 
+import anyio
 import msgspec
 import pytest
 
@@ -19,7 +20,7 @@ V = base.Verb
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch):
+def system(tmp_path, monkeypatch, patient_leader):
     """A coordinator on the built-in store. `handled` lists the requests that have reached the ordinary handler."""
     handled, respond = [], leader.Leader.respond
 
@@ -29,6 +30,7 @@ def system(tmp_path, monkeypatch):
 
     monkeypatch.setattr(leader.Leader, "respond", record)
     with direct_world.running(tmp_path, built_in=True) as running:
+        running.mic.ctx.kv._turn = anyio.Lock()  # so that no controller's write makes the shortcut decline
         running.handled = handled
         yield running
 
@@ -82,9 +84,12 @@ def test_the_shortcut_gives_the_results_of_the_ordinary_handler(system, value):
     writer = started(system)
     lease = system.request(V.KV_GRANT, kv.Grant(ttl_s=60))["lease"]
     done = msgspec.json.decode(writer.put("app/x", value, lease).body)
-    found = {key: msgspec.json.decode(writer.get(key).body) for key in ("app/x", "/kv/app/x", "app/", "none")}
-    assert system.handled == []
-    assert found == {key: system.request(V.KV_GET, kv.Range(key=key)) for key in found}
+    names = ("app/x", "/kv/app/x", "app/", "none")
+    # Each response has the store's revision, so no controller may write between the reads.
+    with system.portal.wrap_async_context_manager(system.mic.ctx.leadership._turn):
+        found = {key: msgspec.json.decode(writer.get(key).body) for key in names}
+        assert system.handled == []
+        assert found == {key: system.request(V.KV_GET, kv.Range(key=key)) for key in names}
     assert (stored(system, "app/x").value, stored(system, "app/x").lease) == (value, lease)
     assert done == system.request(V.KV_PUT, kv.Put(key="y")) | {
         "revision": stored(system, "app/x").mod_revision
