@@ -177,6 +177,7 @@ def test_a_problem_opens_before_the_store_stops_taking_a_servers_entries(system,
 @pytest.mark.anyio
 async def test_a_relay_warns_of_its_etcd_port_and_its_server_exports_the_metrics(tmp_path, monkeypatch):
     monkeypatch.setattr(port_usage, "CHECK_S", 0.01)
+    monkeypatch.setattr(role_metrics, "WITHIN_S", direct_world.WITHIN_S)
     port, layout, warnings = listener.Port({}, None), settings.ServerDirectoryLayout(tmp_path), []
     usage = port_usage.PortUsage(port.measure, lambda: warnings.append(usage.warning))
     async with anyio.create_task_group() as tasks:

@@ -18,7 +18,7 @@ import pytest
 import tiercast
 from bench.demo import addresses, cluster
 from tests.support import conditions, loaded_commands, manual
-from tiercast import aio
+from tiercast import aio, leases
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.programs, pytest.mark.system]
 
@@ -144,7 +144,10 @@ def wait_for_text(path, text):
     )
 
 
-def test_the_examples_of_the_guide_run(world, tmp_path):
+def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        leases, "RENEWALS", 1
+    )  # a revocation then has 5 s, although the guide's lease is short
     page = (manual.DOCS / "how-to" / "coordinate.md").read_text(encoding="utf-8")
     script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     environment = {**os.environ, "PATH": f"{os.path.dirname(cluster.command())}:{os.defpath}"}  # noqa: PTH120 text
@@ -172,8 +175,9 @@ def test_the_examples_of_the_guide_run(world, tmp_path):
     assert not world.client.get_prefix("services/")
 
 
-def test_a_registration_returns_after_its_lease_has_ended(world):
-    with world.client.register("services/a", "here", ttl=2):
+def test_a_registration_returns_after_its_lease_has_ended(world, monkeypatch):
+    monkeypatch.setattr(leases, "FAILOVER_S", 600.0)  # even a long lease is then renewed every second
+    with world.client.register("services/a", "here", ttl=600):
         succeed(world, "kv", "lease", "revoke", world.client.get("services/a").lease)
         assert conditions.until(lambda: world.client.get("services/a"), "the key returns").text == "here"
     assert world.client.get("services/a") is None
@@ -182,8 +186,8 @@ def test_a_registration_returns_after_its_lease_has_ended(world):
 def test_the_asyncio_client_registers_reads_history_and_lets_keys_expire(world):
     async def use(client):
         revision = await client.put("brief", "1")
-        await client.put("brief", "2", ttl=2)
-        async with client.register("services/b", b"\xff", ttl=10):
+        await client.put("brief", "2", ttl=5)
+        async with client.register("services/b", b"\xff", ttl=600):
             assert (await client.get("services/b")).data == b"\xff"
         assert await client.get("services/b") is None
         assert (await client.get("brief", revision=revision)).text == "1"

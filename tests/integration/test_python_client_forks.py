@@ -13,11 +13,16 @@ pytestmark = pytest.mark.anyio
 server = test_python_client_calls.server
 
 HELPERS = """
-import ctypes, gc, os, sys, tiercast
+import ctypes, gc, os, sys, threading, tiercast
 from coordinator.client import portable
 
 def join(child):
     assert os.waitpid(child, 0)[1] == 0
+
+def join_discovery():  # a call does not wait for a slow discovery, whose thread uses a descriptor and locks
+    for thread in threading.enumerate():
+        if thread.name == "tiercast connect":
+            thread.join()
 
 def reuse_descriptors():
     os.closerange(3, 64)
@@ -43,6 +48,7 @@ async def test_a_child_leaves_the_lease_and_the_lock_to_its_parent(server, fork)
     server.items = [{"key": "/kv/job/1", "lease": 1, "create_revision": 7}]
     program = f"""
         with client.lease() as lease, client.lock("job") as lock:
+            join_discovery()
             lease._ended._cond.acquire()  # as the thread that renews the lease does at times
             if child := {fork}:
                 join(child)
@@ -76,6 +82,7 @@ async def test_a_child_of_a_handler_neither_removes_nor_releases_the_entry(serve
 async def test_a_daemon_keeps_the_files_that_reuse_the_descriptors_of_connections(server, fork, action):
     program = f"""
         client.get("a")
+        join_discovery()
         if child := {fork}:
             join(child)
             client.get("a")
