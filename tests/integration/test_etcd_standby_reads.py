@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import itertools
 import json
 
 import pytest
@@ -96,8 +97,9 @@ def standby_of(client):
     """Wait until the client has a connection to a standby, and return that connection."""
     channel = client._api.channel
     two_site_cluster.until(lambda: runtimes.run(channel.connection(runtimes.BLOCKING, 5)), "a connection")
-    two_site_cluster.until(lambda: runtimes.run(channel.standby(runtimes.BLOCKING, 5)), "a standby")
-    return runtimes.run(channel.standby(runtimes.BLOCKING, 5))
+    return conditions.until(
+        lambda: runtimes.run(channel.standby(runtimes.BLOCKING, 5)), "a standby", two_site_cluster.WAIT_S
+    )
 
 
 def code_at(connection, key):
@@ -109,6 +111,16 @@ def code_at(connection, key):
         connection.finish(exchange)
 
 
+def code_at_standby(client, key):
+    """Read a key at a standby that is serving. After a stall of etcd, a standby drops its clients for a while."""
+
+    def read():
+        code = code_at(standby_of(client), key)
+        return [] if code in errors.OUTAGE else [code]
+
+    return conditions.until(read, "a serving standby", ignoring=(ConnectionError,))[0]
+
+
 def reject_requests_to_the_active(client, patch):
     async def reject(*_arguments):
         raise AssertionError("the request went to the active coordinator")
@@ -116,7 +128,7 @@ def reject_requests_to_the_active(client, patch):
     patch.setattr(client._api, "send", reject)
 
 
-def test_clients_take_turns_at_the_standbys_and_read_their_own_writes(world, monkeypatch):
+def test_clients_take_turns_at_the_standbys_and_read_their_own_writes(world, monkeypatch, patient_client):
     writer, readers = tiercast.Client(retry=60), [tiercast.Client(retry=60) for _ in range(3)]
     writer.put("app/a", "first")
     assert len({standby_of(reader).url for reader in readers}) == 2
@@ -124,11 +136,16 @@ def test_clients_take_turns_at_the_standbys_and_read_their_own_writes(world, mon
     assert next(watch).reset
     for reader in readers:
         reject_requests_to_the_active(reader, monkeypatch)
-    for number in range(20):
-        revision = writer.put("app/a", str(number))
-        assert {reader.get("app/a").text for reader in readers} == {str(number)}
-        assert [event.item.mod_revision for event in next(watch).events] == [revision]
-    assert not standby_of(readers[0]).is_idle
+    numbers = itertools.count()
+
+    def is_watched_at_standby():  # a watch that has left its standby returns only after a change
+        for number in itertools.islice(numbers, 20):
+            revision = writer.put("app/a", str(number))
+            assert {reader.get("app/a").text for reader in readers} == {str(number)}
+            assert [event.item.mod_revision for event in next(watch).events] == [revision]
+        return not standby_of(readers[0]).is_idle
+
+    conditions.until(is_watched_at_standby, "the watch runs at a standby")
     watch.close()
 
 
@@ -141,7 +158,7 @@ def test_a_standby_enforces_scopes_domains_and_revocations_and_the_active_one_au
         token=run(world, "admin", "token", "create", "clerk", "--domain", "shop", "--ttl", "1h"), retry=60
     )
     for client, own_key in ((narrow, "app/a"), (clerk, "@shop/a")):
-        codes = [code_at(standby_of(client), key) for key in (own_key, "other", "/domains/tokens/x")]
+        codes = [code_at_standby(client, key) for key in (own_key, "other", "/domains/tokens/x")]
         assert codes == ["", errors.RefusedError.code, errors.RefusedError.code]
         with pytest.raises(tiercast.NotAllowedError):
             client.get("other")
@@ -165,15 +182,20 @@ def test_a_standby_enforces_scopes_domains_and_revocations_and_the_active_one_au
 def test_the_active_coordinator_serves_the_keys_that_depend_on_the_servers(world):
     client = tiercast.Client(retry=60)
     assert tiercast.Local(world.directory("c2")).put("status/c2/till", "open", wait=120).committed
-    assert code_at(standby_of(client), "status/c2/till") == errors.RefusedError.code
+    assert code_at_standby(client, "status/c2/till") == errors.RefusedError.code
     assert client.get("status/c2/till").text == "open"
     assert client.get_prefix("/acks/")
 
 
 def test_the_server_of_a_standby_exports_the_standbys_metrics(world):
-    assert code_at(standby_of(tiercast.Client(retry=60)), "app/a") == ""
-    texts = [run(world, "server", "metrics", "--dir", str(world.directory(name))) for name in SERVERS]
-    assert sum("tiercast_direct_port_limit{" in text for text in texts) == len(SERVERS) - 1
+    assert code_at_standby(tiercast.Client(retry=60), "app/a") == ""
+    texts = []
+
+    def count_exporters():  # a server omits the metrics of a role that does not respond within a second
+        texts[:] = [run(world, "server", "metrics", "--dir", str(world.directory(name))) for name in SERVERS]
+        return sum("tiercast_direct_port_limit{" in text for text in texts)
+
+    conditions.until(lambda: count_exporters() == len(SERVERS) - 1, lambda: texts)
     assert any('tiercast_direct_requests_total{code="ok",operation="kv.get"}' in text for text in texts)
 
 
@@ -195,8 +217,8 @@ def test_reads_and_watches_continue_when_their_standby_freezes(world):
 def test_a_standby_stops_serving_when_the_store_needs_recovery(world, etcd):
     """This test comes last, because it leaves the store in need of recovery."""
     client = tiercast.Client(retry=60)
+    assert code_at_standby(client, "app/a") == ""
     connection = standby_of(client)
-    assert code_at(connection, "app/a") == ""
     start, end = (base64.b64encode(key).decode() for key in (b"/tiercast/", b"/tiercast0"))
     stored = etcd.ask("e0", "/v3/kv/range", key=start, range_end=end, keys_only=True)["kvs"]
     counter = next(item["key"] for item in stored if base64.b64decode(item["key"]).endswith(b"/mark"))
@@ -210,6 +232,9 @@ def test_a_standby_stops_serving_when_the_store_needs_recovery(world, etcd):
         except (errors.TiercastError, OSError):  # the standby has closed the connection
             return True
 
+    def needs_recovery():
+        active = runtimes.run(client._api.channel.connection(runtimes.BLOCKING, 5))
+        return active and code_at(active, "app/a") == errors.NeedsRecoveryError.code
+
+    conditions.until(needs_recovery, "the active coordinator notices the loss", ignoring=(ConnectionError,))
     conditions.until(is_refused, "a refused read", within_s=20)
-    active = runtimes.run(client._api.channel.connection(runtimes.BLOCKING, 5))
-    assert code_at(active, "app/a") == errors.NeedsRecoveryError.code

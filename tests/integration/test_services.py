@@ -15,7 +15,7 @@ from bench.demo import addresses
 from coordinator.cli import exits
 from coordinator.client import portable
 from tests.integration import two_site_cluster
-from tests.support import loaded_commands, manual
+from tests.support import conditions, loaded_commands, manual
 from tiercast import aio
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
@@ -58,6 +58,15 @@ def states(services):
     return {service.role.removeprefix("b001-"): service.state for service in services.services}
 
 
+def is_complete(services):
+    return "unknown" not in states(services).values()
+
+
+def read_complete(read):
+    """Return a list for which every server has responded. A list waits only 3 s for a server."""
+    return conditions.until(lambda: is_complete(listed := read()) and [listed], "every server responds")[0]
+
+
 @pytest.fixture(scope="module")
 def world():
     with loaded_commands.World(PLACES) as world, pytest.MonkeyPatch.context() as patch:
@@ -79,7 +88,7 @@ def world():
 
 
 def test_every_client_and_the_coordinator_list_the_same_services(world):
-    listed = tiercast.Local().services()
+    listed = read_complete(tiercast.Local().services)
     assert states(listed) == {
         "scheduler-a": "ready", "scheduler-b": "standby", "shop-1": "ready", "shop-2": "ready", "setup": "down",
         "spare": "down",
@@ -88,11 +97,15 @@ def test_every_client_and_the_coordinator_list_the_same_services(world):
         tiercast.Service(f"b001-shop-{index}", "shop", "b001-a", BRANCH["a"], 8000 + index, "ready", "b001")
         for index in (1, 2)
     )
-    assert asyncio.run(aio.Local().services()) == tiercast.Client().services(site="b001") == listed
-    assert asyncio.run(aio.Client().services("shop")) == listed.like("shop")
-    assert [one._asdict() for one in next(portable.Local().watch_services("shop")).ready] == json.loads(
-        run(world, "services", "shop", "-o", "json")
-    )["services"]
+    assert read_complete(lambda: asyncio.run(aio.Local().services())) == listed
+    assert read_complete(lambda: tiercast.Client().services(site="b001")) == listed
+    assert read_complete(lambda: asyncio.run(aio.Client().services("shop"))) == listed.like("shop")
+    shops = next(filter(is_complete, portable.Local().watch_services("shop"))).ready
+    printed = conditions.until(
+        lambda: '"unknown"' not in (text := run(world, "services", "shop", "-o", "json")) and text,
+        "every server responds",
+    )
+    assert [one._asdict() for one in shops] == json.loads(printed)["services"]
     assert tiercast.Local().services("shoop").services == portable.Local().services("shoop").services == ()
 
 
@@ -109,7 +122,8 @@ def test_the_commands_and_the_python_example_of_the_manual_run(world):
     run(world, "services", "--site", "b001", "--dir", world.directory("b001-c"), code=exits.Exit.USAGE)
 
     def stop(upstreams):
-        raise InterruptedError(*upstreams)
+        if upstreams:  # the first list is empty if the shops' server is slow to respond
+            raise InterruptedError(*upstreams)
 
     with pytest.raises(InterruptedError) as stopped:
         exec(manual.python_examples("how-to/service-discovery.md")[0], {"print": stop})
@@ -120,7 +134,9 @@ def test_the_commands_and_the_python_example_of_the_manual_run(world):
 async def test_an_offline_branch_notices_a_dead_server_and_elects_another_leader(world):
     world.cut_power(["c1"])
     async with asyncio.timeout(120), contextlib.aclosing(aio.Local().watch_services("scheduler")) as lists:
-        assert states(await anext(lists)) == {"scheduler-a": "ready", "scheduler-b": "standby"}
+        while not is_complete(listed := await anext(lists)):
+            pass
+        assert states(listed) == {"scheduler-a": "ready", "scheduler-b": "standby"}
         world.cut_power(["b001-a"])
         assert states(await anext(lists)) == {"scheduler-a": "unknown", "scheduler-b": "standby"}
         while not (listed := await anext(lists)).ready:
