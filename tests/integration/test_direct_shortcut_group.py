@@ -6,13 +6,11 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import limits
 from coordinator.apitypes import base, frames
 from coordinator.mic.keyspace import transactions
-from coordinator.mic.state import keys, leadership
+from coordinator.mic.state import keys
 from coordinator.store import commands
-from coordinator.store.backends.raft import client_calls, core, messages
-from coordinator.store.backends.raft import leadership as raft_leadership
+from coordinator.store.backends.raft import client_calls, core, leadership, messages
 from tests.support import conditions, direct_world
 
 pytestmark = pytest.mark.integration
@@ -20,10 +18,9 @@ WRITERS = 4
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch):
+def system(tmp_path, monkeypatch, patient_leader, patient_client):
     """A coordinator beside the Raft leader of three members. `outcomes` lists the results of the shortcut's puts."""
-    monkeypatch.setattr(limits, "LEASE_TTL_S", 600.0)  # the coordinator outlasts even a slow election
-    monkeypatch.setattr(leadership, "ACTS_S", 400.0)
+    monkeypatch.setattr(client_calls, "QUORUM_S", direct_world.WITHIN_S)
     with direct_world.running(tmp_path, group=True) as running:
         running.mic.ctx.kv._turn = anyio.Lock()  # so that no controller's write makes the shortcut decline
         store, running.outcomes = running.world.store, []
@@ -54,7 +51,7 @@ def move_leader(system, successor):
     system.portal.call(conditions.eventually, has_moved)
 
 
-def check_writes_proceed(system):
+def check_writes_proceed(system, monkeypatch):
     async def write_exclusively():
         with anyio.fail_after(direct_world.WITHIN_S):
             async with system.mic.ctx.kv.exclusive() as commit:
@@ -63,7 +60,7 @@ def check_writes_proceed(system):
     assert system.portal.call(write_exclusively).succeeded
     space = system.mic.ctx.kv
     assert (space.started_puts, sum(one.running for one in space.records._sessions.values())) == (0, 0)
-    move_leader(system, system.world.store.member)
+    keep_leader_while(system, monkeypatch, lambda: True)
     client = system.client()
     system.outcomes.clear()
     assert [client.put("last", "") for _ in range(3)][-1] == stored(system, "last").mod_revision
@@ -78,7 +75,7 @@ def put_frame(number):
 def keep_leader_while(system, patch, is_connected):
     """Keep the Raft leader beside the coordinator through a stall of the machine, which would start an election."""
     cores = [store._member.core for store in system.group.stores.values()]
-    start_pre_vote, has_quorum = core.Core._start_pre_vote, raft_leadership.LeaderState.has_quorum
+    start_pre_vote, has_quorum = core.Core._start_pre_vote, leadership.LeaderState.has_quorum
 
     def start_pre_vote_if_needed(self, now):
         if is_connected() and any(one.lead for one in cores):
@@ -87,13 +84,11 @@ def keep_leader_while(system, patch, is_connected):
         return start_pre_vote(self, now)
 
     patch.setattr(core.Core, "_start_pre_vote", start_pre_vote_if_needed)
-    patch.setattr(
-        raft_leadership.LeaderState, "has_quorum", lambda *given: is_connected() or has_quorum(*given)
-    )
+    patch.setattr(leadership.LeaderState, "has_quorum", lambda *given: is_connected() or has_quorum(*given))
     move_leader(system, system.world.store.member)
 
 
-def start_unconfirmed_put(system, patch, *, is_replicated):
+def start_unconfirmed_put(system, patch, *, is_replicated, quorum_s=direct_world.WITHIN_S):
     """Submit the second put of a session, while the leader receives nothing. Return the put's connection."""
     cut = []
     keep_leader_while(system, patch, lambda: not any(cut))
@@ -111,6 +106,7 @@ def start_unconfirmed_put(system, patch, *, is_replicated):
         if not any(cut):
             send(to, frame)
 
+    patch.setattr(client_calls, "QUORUM_S", quorum_s)
     patch.setattr(links, "send", send_until_put)
     patch.setattr(route, "on_frame", lambda *received: any(cut) or on_frame(*received))
     peer.send(put_frame(2))
@@ -121,7 +117,6 @@ def start_unconfirmed_put(system, patch, *, is_replicated):
 
 @pytest.mark.parametrize("is_replicated", [True, False])
 def test_a_put_has_one_effect_if_its_leader_is_cut_off_and_returns(system, monkeypatch, is_replicated):
-    monkeypatch.setattr(client_calls, "QUORUM_S", direct_world.WITHIN_S)
     with monkeypatch.context() as patch:
         peer = start_unconfirmed_put(system, patch, is_replicated=is_replicated)
         # The read returns only after a new leader has committed an entry, which decides the outcome of the first attempt.
@@ -132,19 +127,19 @@ def test_a_put_has_one_effect_if_its_leader_is_cut_off_and_returns(system, monke
     assert done["repeated"] or not is_replicated
     assert done["revision"] == stored(system, "a").mod_revision
     assert stored(system, "a").version == 2
-    check_writes_proceed(system)
+    check_writes_proceed(system, monkeypatch)
 
 
 def test_a_put_that_may_have_been_committed_never_gets_a_definite_error(system, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(client_calls, "QUORUM_S", core.HEARTBEAT_S)
-        code = start_unconfirmed_put(system, patch, is_replicated=True).receive().code
+        peer = start_unconfirmed_put(system, patch, is_replicated=True, quorum_s=core.HEARTBEAT_S)
+        code = peer.receive().code
     system.portal.call(system.group.leader)
     assert (code, stored(system, "a").value) == ("unknown_outcome", b"2")
-    check_writes_proceed(system)
+    check_writes_proceed(system, monkeypatch)
 
 
-def test_every_put_has_one_effect_while_the_leader_moves_and_stops(system):
+def test_every_put_has_one_effect_while_the_leader_moves_and_stops(system, monkeypatch):
     client, revisions, is_finished = system.client(), [[] for _ in range(WRITERS)], []
 
     def write(number):
@@ -175,4 +170,4 @@ def test_every_put_has_one_effect_while_the_leader_moves_and_stops(system):
         item = stored(system, str(number))
         assert (item.version, item.mod_revision) == (len(revisions[number]), revisions[number][-1])
     assert {bool(result and result.succeeded) for result in system.outcomes} == {True, False}
-    check_writes_proceed(system)
+    check_writes_proceed(system, monkeypatch)
