@@ -226,3 +226,57 @@ async def test_another_server_can_begin_to_use_a_secret_that_has_not_been_rotate
     await teams.succeed(*apply(section("1", with_keys("signs", "panel")), urgent=True))
     active = teams.servers["north-b"].target.active
     assert [teams.servers[name].runs["signs"] for name in ("north-a", "north-b")] == [before, active]
+
+
+def shop_with_window(port, window="22:00-05:00"):
+    return expansion.merge_params(shop_on(port), settings(shop={"window": window}))
+
+
+async def with_returned_call():
+    """The signs have removed their call while the shop waited. The call now waits to come back with the shop's new port."""
+    teams = await teams_with(shop_with_window(9000), CALLS)
+    await teams.change(source("2", "1", shop_with_window(9000), CALLS))
+    await teams.succeed(*apply(section("2"), urgent=True))
+    await teams.change(source("2", "2", shop_with_window(9001)))
+    await teams.succeed(*apply(section("3", CALLING), **NIGHT))
+    return teams
+
+
+@pytest.mark.parametrize(
+    ("version", "window", "options"),
+    [("2", "03:00-04:00", {}), ("3", "22:00-05:00", {"window": "03:00-04:00"})],
+    ids=["edit", "option"],
+)
+async def test_the_shop_cannot_leave_the_window_of_a_call_that_comes_back(version, window, options):
+    teams = await with_returned_call()
+    text = source(version, "3", shop_with_window(9001, window), CALLS)
+    code, problem = await teams.apply(text, **options)
+    assert code == "refused"
+    assert "--window '22:00-05:00'" in problem["hint"]
+    await teams.open_windows("shop", "signs", seconds=60)
+    await teams.change(text, **options)
+
+
+@pytest.mark.parametrize("options", [{}, {"urgent": True}, {"at_once": True}], ids=str)
+async def test_a_call_that_comes_back_blocks_no_other_release_of_the_shop(options):
+    teams = await with_returned_call()
+    await teams.change(source("3", "3", shop_with_window(9001), CALLS), **options)
+    assert teams.versions("shop") == ("3 3" if options else "1 1")
+
+
+@pytest.mark.parametrize("has_lost_report", [True, False])
+async def test_a_call_waits_for_a_server_that_may_have_started_it_without_reporting_that(has_lost_report):
+    teams = await teams_with(shop_on(9000))
+    south = teams.servers["south-a"]
+    south.is_online = not has_lost_report
+    await teams.succeed(*apply(section("2", CALLING), urgent=True))
+    south.target = teams.ctx.state.content.target.content
+    await teams.run(2)
+    await teams.succeed(*apply(section("3"), urgent=True))
+    await change_port_of_shop(teams, **NIGHT)
+    await teams.open_windows("shop", seconds=60, servers=("north-a",))
+    await teams.succeed(*apply(section("4", CALLING), urgent=True))
+    south.is_online = True
+    await teams.run(20)
+    assert followers(teams, "south-a") == set()
+    assert teams.versions("signs") == ("4 2" if has_lost_report else "4 4")

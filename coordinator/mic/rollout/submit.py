@@ -27,7 +27,14 @@ from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
-from coordinator.mic.rollout.planning import conditions, guards, shared_holds, shared_windows, team_limits
+from coordinator.mic.rollout.planning import (
+    conditions,
+    followers,
+    guards,
+    shared_holds,
+    shared_windows,
+    team_limits,
+)
 from coordinator.mic.rollout.reports import combined_responses, forecast
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
@@ -226,15 +233,16 @@ async def _check_shared_windows(
     held = await shared_holds.held_calls(ctx)
     if caller.team is not None:  # a team's change waits on the servers that a joint release holds
         held = [one for one in held if one.halted_alone or not one.is_halted_jointly]
-    staged = await shared_windows.staged_calls(ctx)
+    staged, leading = await shared_windows.staged_calls(ctx), await followers.leading_sides(ctx)
     may_add_calls = ctx.state.latest_rollout.staged is not None and any(
         one.document.document.applications != ctx.state.document.applications for one in parts
     )
-    if calls or held or staged or may_add_calls:
+    if calls or held or staged or leading or may_add_calls:
         releases = [
             (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
         ]
         shared_windows.check(ctx, calls, held, releases)
+        shared_windows.check_leading_sides(ctx, leading, releases)
         staged = await team_limits.unprotected_calls(ctx, caller, staged)
         await shared_windows.check_staged(ctx, staged, releases)
 

@@ -10,11 +10,13 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, grants, secret_references, shared_secrets, topology
-from coordinator.mic.request import context
+from coordinator.mic.config import active_grants
+from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, platform_waits
 from coordinator.mic.state import state as mic_state
+from coordinator.propagation.protocol import restarts
 
 _Call = application_calls.Call
 
@@ -39,7 +41,7 @@ async def waits_for_calls(
     for call in _calls_within_sites(ctx, document):
         own, other = call.sides if call.caller.application == ctx.track else call.sides[::-1]
         window = platform_waits.window_of(other.ctx, other.ctx.state, other.server)
-        if not (window and await application_calls.may_lack_value(call, other)):
+        if not (window and await _may_follow(call, other)):
             continue
         subject = f"the new value of {{{call.reference}}} in {other.application}"
         if _identity(call) not in active:
@@ -52,6 +54,39 @@ async def waits_for_calls(
         ):
             result.append((own.server, platform_waits.Wait(subject, own_window)))
     return result
+
+
+async def leading_sides(ctx: context.RequestContext) -> list[tuple[_Call, application_calls.Side]]:
+    """Return each side of a team that has yet to start a call, and that the other side would follow. The two wait for one
+    window. If the other side got another window, the team's side could start first.
+    """
+    result, root = [], ctx.root
+    granted = await active_grants.granted_applications(root) if pending.has_pending_restarts(root) else ()
+    for name in sorted(set(tracks.application_names(root.state)).intersection(granted)):
+        for call in _calls_within_sites(tracks.context_for_track(root, name), root.state.expanded):
+            own, other = call.sides if call.caller.application == name else call.sides[::-1]
+            first, second = (
+                platform_waits.window_of(one.ctx, one.ctx.state, one.server) for one in call.sides
+            )
+            if not first or first != second or await application_calls.is_unstarted(call):
+                continue  # `shared_windows.waiting_calls` has a call that both sides run with another value
+            if await _may_follow(call, other) and not await _runs_value(call, own):
+                result.append((call, own))
+    return result
+
+
+async def _may_follow(call: _Call, side: application_calls.Side) -> bool:
+    """Return whether a side may run with another value of a call. Its server may have lost its link before it could report
+    a later revision, but it does not start one that precedes the revision for which it has last waited.
+    """
+    if await application_calls.may_lack_value(call, side):
+        return True
+    ack = side.ctx.convergence.facts[side.server].ack
+    first = max(side.running, 0 if ack is None else restarts.awaited_revision(ack))
+    for revision in sorted(one for one in side.ctx.state.records if one >= first):
+        if await application_calls.value_in_revision(call, revision) not in {None, call.value}:
+            return True
+    return False
 
 
 def _calls_within_sites(ctx: context.RequestContext, document: expansion.Expanded) -> Iterator[_Call]:

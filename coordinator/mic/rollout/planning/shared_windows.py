@@ -28,6 +28,10 @@ _Releases = Sequence[tuple[context.RequestContext, request.Proposal]]
 _Side = application_calls.Side
 Call = application_calls.Call
 _CONTINUE = "resume, retry or abort that release first; `tiercast rollout` lists it"
+_KEEP_WINDOW = (
+    "start the waiting change first with `tiercast rollout resume --now`, "
+    "or leave the windows as they are and pass --window '{}'"
+)
 
 
 async def servers_due_to_switch(ctx: context.RequestContext) -> dict[str, set[names.ServerName]]:
@@ -280,11 +284,7 @@ def check(
     outcome = _Outcome(ctx, releases)
     for call in calls:
         if not outcome.replaces_value(call) and outcome.separates(call):
-            raise _separation_error(
-                call,
-                "start the waiting change first with `tiercast rollout resume --now`, "
-                f"or leave the windows as they are and pass --window '{_common_window(call)}'",
-            )
+            raise _separation_error(call, _KEEP_WINDOW.format(_common_window(call)))
     if migrations or any(proposal.request.kind in policy.UNDOS for _, proposal in releases):
         return  # a hold delays a migration or an undo instead
     # A team cannot end the hold, so its urgent change waits on the held servers and goes ahead on the others.
@@ -301,6 +301,23 @@ def check(
                 "together, and this change would separate them",
                 hint=_CONTINUE,
             )
+
+
+def check_leading_sides(
+    ctx: context.RequestContext, leading: Sequence[tuple[Call, _Side]], releases: _Releases
+) -> None:
+    """Reject a change that gives another window to the side that would follow one of the `followers.leading_sides`. Ending
+    the wait of that side is harmless, and an urgent change or an undo is never rejected.
+    """
+    requests = [proposal.request for _, proposal in releases]
+    if not leading or any(one.options.urgent or one.kind in policy.UNDOS for one in requests):
+        return
+    before, after = _Outcome(ctx, ()), _Outcome(ctx, releases)
+    for call, leader in leading:
+        follower = call.callee if leader is call.caller else call.caller
+        window = before.window_of(leader)[1]
+        if after.window_of(leader)[1] == window and after.window_of(follower)[1] not in {"", window}:
+            raise _separation_error(call, _KEEP_WINDOW.format(window), window)
 
 
 async def check_staged(ctx: context.RequestContext, calls: Sequence[Call], releases: _Releases) -> None:
@@ -448,9 +465,9 @@ def _describe(call: Call) -> str:
     return f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application}"
 
 
-def _separation_error(call: Call, hint: str) -> windows.CannotWaitError:
+def _separation_error(call: Call, hint: str, window: str = "") -> windows.CannotWaitError:
     return windows.CannotWaitError(
-        f"{_describe(call)} wait for the window {_common_window(call)} to switch to a new address or port together, "
+        f"{_describe(call)} wait for the window {window or _common_window(call)} to switch to a new address or port together, "
         "and this change would separate them",
         hint=hint,
     )
