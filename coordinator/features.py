@@ -189,6 +189,7 @@ UNVERIFIED_MAIL: Final = behaviour(
 UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", AffectedComponents.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 COPY_TURNS: Final = behaviour(8, "turns among the copies of a role on one server")
+FOLLOWED_CALLS: Final = behaviour(8, "following another application to a new address or port")
 EARLIER_REVISIONS: Final = behaviour(
     8, "an earlier revision that a server chooses itself", _RUN | AffectedComponents.RELAY
 )

@@ -450,6 +450,15 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
     return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
 
 
+def calls_of(expanded: Expanded, caller: PlacedRole) -> Iterator[tuple[PlacedRole, str, str]]:
+    """Yield each role to which a program refers, with the reference and its value. The reference names the role by its
+    identity, so it stays the same when the role is renamed.
+    """
+    for reference, value in caller.references.items():
+        if (callee := expanded.roles.get(references.role_of(reference))) is not None:
+            yield callee, references.with_role(reference, callee.identity), value
+
+
 def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, _ReferenceList]]:
     """Yield each program that contains references such as `{address:redis1}`, with those references."""
     of_params: dict[int, _ReferenceList] = {}  # equal roles share their parameters

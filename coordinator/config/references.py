@@ -68,6 +68,11 @@ def role_of(reference: str) -> names.RoleName:
     return names.RoleName(reference.partition(":")[2])
 
 
+def with_role(reference: str, role: names.RoleName) -> str:
+    """Return the same kind of reference to another role."""
+    return f"{reference.partition(':')[0]}:{role}"
+
+
 def is_likely_literal(reference: str) -> bool:
     """Return whether an apparent reference to an unknown role is probably just the program's own syntax. An example
     is the Python format field `{port:d}`.

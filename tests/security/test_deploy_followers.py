@@ -280,3 +280,18 @@ async def test_a_call_waits_for_a_server_that_may_have_started_it_without_report
     await teams.run(20)
     assert followers(teams, "south-a") == set()
     assert teams.versions("signs") == ("4 2" if has_lost_report else "4 4")
+
+
+async def test_a_call_that_comes_back_in_a_renamed_role_waits_for_the_port_of_the_shop():
+    def companion(name, **environment):
+        params = {"command": ["panel"], "user": "signs", "environment": environment}
+        return {"templates": {name: {"type": "process", "runs_with": "signs", "params": params}}}
+
+    teams = await teams_with(shop_on(9000), settings(signs=companion("panel", SHOP="{port:shop}")))
+    teams.servers["south-a"].is_online = False
+    await teams.succeed(*apply(section("2", companion("panel")), urgent=True))
+    await teams.succeed(*apply(section("2", companion("board")), urgent=True))
+    await change_port_of_shop(teams, **NIGHT)
+    await teams.open_windows("shop", seconds=60, servers=("north-a",))
+    await teams.succeed(*apply(section("3", companion("board", SHOP="{port:shop}")), urgent=True))
+    await check_south_waits(teams, "3")

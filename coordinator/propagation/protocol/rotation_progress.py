@@ -7,7 +7,7 @@ import msgspec
 from coordinator import names
 
 CallSide = tuple[names.RoleName, str, str]
-"""A caller or a callee, a reference such as `port:shop`, and the value of that reference."""
+"""A caller or a callee, a reference such as `port:shop`, and the value of that reference. Roles are given by identity."""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):

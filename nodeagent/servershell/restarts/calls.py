@@ -7,7 +7,8 @@ documents, so it also holds while the site is offline and after a restart of the
 
 A side on another server is a partner, like another user of a secret (`rotation`), and reports its value when it is asked.
 Such a call counts only while both roles stay on their servers, because a role that starts on another server need not have
-waited for the new value.
+waited for the new value. For the same reason, the second instance of a role with `standby_on` follows, but is never followed.
+Roles are compared by identity, because the same switch may rename them.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -15,7 +16,7 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, references, topology
+from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import rotation_progress
 
 
@@ -35,6 +36,8 @@ class _RemoteCall(msgspec.Struct, frozen=True):
     other_role: names.RoleName
     other_server: names.ServerName
     reference: str
+    may_lead: bool
+    may_follow: bool
 
 
 def settled_sides(
@@ -44,7 +47,7 @@ def settled_sides(
     return {
         (call.own_role, call.reference, old)
         for call, old, new in _remote_values(current, desired, server)
-        if old == new
+        if old == new and call.may_lead
     }
 
 
@@ -67,7 +70,8 @@ def for_switch(
     """Return the calls whose value changes when an application switches between two of its excerpts."""
     partners, sides = {}, set()
     for call, old, new in _remote_values(current, desired, server):
-        if old != new and (placement := topology.placement_of(desired.document, call.other_server)):
+        is_awaited = old != new and call.may_follow
+        if is_awaited and (placement := topology.placement_of(desired.document, call.other_server)):
             partners[call.other_server] = placement.control_address
             sides.add((call.other_role, call.reference, new))
     return AwaitedCalls(partners, frozenset(sides))
@@ -86,15 +90,23 @@ def _remote_values(
 def _remote_calls(excerpt: expansion.Expanded, server: names.ServerName) -> Iterator[tuple[_RemoteCall, str]]:
     """In an application's excerpt, `by_server` has only the application's roles, whereas `roles` has all."""
     members = {role.name for hosted in excerpt.by_server.values() for role in hosted}
-    for caller in excerpt.roles.values():
-        for reference, value in caller.references.items() if caller.running else ():
-            callee = excerpt.roles.get(references.role_of(reference))
-            if callee is None or not callee.running or callee.site != caller.site:
-                continue
-            own, other = (caller, callee) if caller.server == server else (callee, caller)
-            if own.server == server != other.server and own.name in members and other.name not in members:
-                assert other.server is not None
-                yield _RemoteCall(own.name, other.name, other.server, reference), value
+    for caller, callee, reference, value in _calls_between_instances(excerpt):
+        own, other = (caller, callee) if caller.server == server else (callee, caller)
+        if own.server == server != other.server and own.name in members and other.name not in members:
+            assert other.server is not None
+            sides = own.identity, other.identity, other.server
+            yield _RemoteCall(*sides, reference, may_lead=not own.second, may_follow=not other.second), value
+
+
+def _calls_between_instances(
+    excerpt: expansion.Expanded,
+) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole, str, str]]:
+    """Yield each running caller with a running callee at its site, the reference and its value."""
+    for caller in (*excerpt.roles.values(), *excerpt.seconds):
+        for first, reference, value in expansion.calls_of(excerpt, caller) if caller.running else ():
+            for callee in (first, *(one for one in excerpt.seconds if one.name == first.name)):
+                if callee.running and callee.site == caller.site:
+                    yield caller, callee, reference, value
 
 
 def following_applications(positions: Mapping[str, Position]) -> set[str]:
@@ -102,33 +114,35 @@ def following_applications(positions: Mapping[str, Position]) -> set[str]:
     application does not follow to a value that the other side is about to leave.
     """
     result = set()
-    for caller, reference, sides in _calls(positions):
-        for follower, leader in (sides, sides[::-1]):
-            behind, ahead = positions[follower], positions[leader]
-            old, *new = (
-                _value(document, caller, reference)
-                for document in (behind.current, behind.desired, ahead.current, ahead.desired)
-            )
-            if None not in {old, *new} and old not in new and len(set(new)) == 1:
-                result.add(follower)
+    for caller, reference, follower, leader in _local_calls(positions):
+        behind, ahead = positions[follower], positions[leader]
+        old, *new = (
+            _value(document, caller, reference)
+            for document in (behind.current, behind.desired, ahead.current, ahead.desired)
+        )
+        if None not in {old, *new} and old not in new and len(set(new)) == 1:
+            result.add(follower)
     return result
 
 
-def _calls(positions: Mapping[str, Position]) -> Iterator[tuple[expansion.PlacedRole, str, tuple[str, str]]]:
-    """Yield each caller with its reference, and the applications of the caller and the callee."""
-    owners = {role.name: name for name, one in positions.items() for role in one.roles}
+def _local_calls(positions: Mapping[str, Position]) -> Iterator[tuple[expansion.PlacedRole, str, str, str]]:
+    """Yield each caller with its reference, an application that may follow, and the application that it would follow."""
+    hosted = {role.identity: (name, role) for name, one in positions.items() for role in one.roles}
     for name, one in positions.items():
-        for role in one.roles:
-            for reference in role.references:
-                if (other := owners.get(references.role_of(reference), name)) != name:
-                    yield role, reference, (name, other)
+        for caller in one.roles:
+            for named, reference, _ in expansion.calls_of(one.current, caller):
+                other, callee = hosted.get(named.identity, (name, named))
+                if other != name and not callee.second:
+                    yield caller, reference, name, other
+                if other != name and not caller.second:
+                    yield caller, reference, other, name
 
 
 def _value(document: expansion.Expanded, caller: expansion.PlacedRole, reference: str) -> str | None:
     """Return the value of a reference, or None if the caller does not run on this server in the document. Otherwise, a team
     could start another team's waiting change by enabling or moving a caller.
     """
-    placed = document.roles.get(caller.name)
-    if placed is None or not placed.running or placed.server != caller.server:
-        return None
-    return placed.references.get(reference)
+    for placed in (*document.roles.values(), *document.seconds):
+        if placed.server == caller.server and placed.running and placed.identity == caller.identity:
+            return {key: value for _, key, value in expansion.calls_of(document, placed)}.get(reference)
+    return None

@@ -118,7 +118,7 @@ async def _value_in_document(
     return cache[digest].get(call.caller.placed.name, {}).get(call.reference)
 
 
-def _stored_revision(side: Side) -> int:
+def stored_revision(side: Side) -> int:
     """Return a stored revision with the document that a side last reported, even before a restore, or 0."""
     version, records = pending.last_version(side.ctx, side.server), side.ctx.state.records
     if version is None:
@@ -134,7 +134,7 @@ def runs_unknown_revision(side: Side) -> bool:
     """Return whether a side runs a revision that is lost or pruned, or that its server has not reported."""
     ctx, server = side.ctx, side.server
     if pending.last_version(ctx, server) is not None:
-        return not _stored_revision(side)
+        return not stored_revision(side)
     is_recovered = ctx.state.content.target is not None and ctx.state.content.target.content.recovered
     return membership.is_enrolled(server) and bool(is_recovered or health.has_ever_connected(ctx, server))
 
@@ -149,7 +149,7 @@ def _offered_document(side: Side) -> tuple[names.Digest, bytes] | None:
 def runs_lost_document(side: Side) -> bool:
     """Return whether a side runs a revision that a recovery has lost, and of whose document nothing is known."""
     version, state = pending.last_version(side.ctx, side.server), side.ctx.state
-    if version is None or version.generation == state.version.generation or _stored_revision(side):
+    if version is None or version.generation == state.version.generation or stored_revision(side):
         return False
     is_pruned = any(
         one.generation == version.generation and one.revision > version.revision
@@ -164,7 +164,7 @@ async def may_lack_value(call: Call, side: Side) -> bool:
     """
     ctx = side.ctx
     if not runs_unknown_revision(side):
-        return await value_in_revision(call, _stored_revision(side)) not in {None, call.value}
+        return await value_in_revision(call, stored_revision(side)) not in {None, call.value}
     if ctx.convergence.keeps_newer_revision(side.server):
         return True
     if (offered := _offered_document(side)) is not None:

@@ -4,12 +4,13 @@ A server agent follows the other side of a call, and the other users of a secret
 it cannot tell a joint release from a team that has removed a reference and brought it back with a new value.
 """
 
-from collections.abc import Iterator
+import itertools
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, grants, secret_references, shared_secrets, topology
+from coordinator.config import expansion, grants, references, secret_references, shared_secrets, topology
 from coordinator.mic.config import active_grants
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
@@ -19,6 +20,11 @@ from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import restarts
 
 _Call = application_calls.Call
+_Values = Mapping[tuple[names.RoleName, str], str]
+
+
+class _ValuesByDocument(dict[names.Digest, _Values]):
+    """Caches the value of each `_key` in the stored documents. An offline server may run any of them."""
 
 
 class _SecretUse(msgspec.Struct, frozen=True):
@@ -81,33 +87,71 @@ async def _may_follow(call: _Call, side: application_calls.Side) -> bool:
     """
     if await application_calls.may_lack_value(call, side):
         return True
+    if not (reported := application_calls.stored_revision(side)):
+        return False  # `may_lack_value` has judged the unknown revision
     ack = side.ctx.convergence.facts[side.server].ack
-    first = max(side.running, 0 if ack is None else restarts.awaited_revision(ack))
-    for revision in sorted(one for one in side.ctx.state.records if one >= first):
-        if await application_calls.value_in_revision(call, revision) not in {None, call.value}:
+    first = max(reported, 0 if ack is None else restarts.awaited_revision(ack))
+    for revision in (reported, *sorted(one for one in side.ctx.state.records if one >= first)):
+        if await _value_in_revision(call, revision) not in {None, call.value}:
             return True
     return False
 
 
+async def _value_in_revision(call: _Call, revision: int) -> str | None:
+    """Return the value of a call in a stored revision as an agent sees it, even if a role had another name there."""
+    ctx = call.caller.ctx.root
+    cache, records = ctx.component(_ValuesByDocument), ctx.state.records
+    if (record := records.get(revision)) is None:
+        return None
+    if record.digest not in cache:
+        if (document := await ctx.document(revision)) is None:
+            return None
+        expanded = expansion.expand(document)
+        values = {
+            (caller.identity, reference): value
+            for caller in expanded.roles.values()
+            for _, reference, value in expansion.calls_of(expanded, caller)
+        }
+        for pruned in cache.keys() - {one.digest for one in records.values()}:
+            del cache[pruned]
+        cache[record.digest] = next((one for one in cache.values() if one == values), values)
+    return cache[record.digest].get(_key(call))
+
+
 def _calls_within_sites(ctx: context.RequestContext, document: expansion.Expanded) -> Iterator[_Call]:
+    """Yield the calls of the application of a track, once for each instance of a role with `standby_on`."""
+    ids = (
+        {entry.name: server for server, entry in ctx.convergence.targets.items()} if document.seconds else {}
+    )
+
+    def instances(side: application_calls.Side) -> Iterator[application_calls.Side]:
+        yield side
+        for second in document.seconds:
+            if second.name == side.placed.name and second.server is not None and second.server in ids:
+                yield msgspec.structs.replace(side, placed=second, server=ids[second.server])
+
     for call in application_calls.in_document(ctx, document):
-        caller, callee = call.caller.placed, call.callee.placed
-        is_own = ctx.track in {side.application for side in call.sides}
-        if is_own and callee.running and caller.site == callee.site:
-            yield call
+        if ctx.track in {side.application for side in call.sides} and call.callee.placed.running:
+            for caller, callee in itertools.product(*map(instances, call.sides)):
+                if caller.placed.site == callee.placed.site:
+                    yield msgspec.structs.replace(call, caller=caller, callee=callee)
+
+
+def _key(call: _Call) -> tuple[names.RoleName, str]:
+    return call.caller.placed.identity, references.with_role(call.reference, call.callee.placed.identity)
 
 
 def _identity(call: _Call) -> object:
-    return call.caller.placed.name, call.reference, call.caller.server, call.callee.server
+    return _key(call), call.caller.server, call.callee.server
 
 
 async def _runs_value(call: _Call, side: application_calls.Side) -> bool:
     """Return whether a side's program is known to run with the value of a call."""
-    if await application_calls.value_in_revision(call, side.running) != call.value:
+    if await _value_in_revision(call, side.running) != call.value:
         return False
     running = await _running_document(side.ctx, side.server)
-    placed = None if running is None else running.roles.get(side.placed.name)
-    return placed is not None and placed.running and placed.server == side.placed.server
+    hosted = () if running is None else running.by_server.get(side.name, ())
+    return any(one.running and one.identity == side.placed.identity for one in hosted)
 
 
 def _is_canary(side: application_calls.Side) -> bool:

@@ -325,6 +325,7 @@ def _servers_sharing_call(
     """Return the servers that must switch to a new address or port together with another application at their site."""
     calls = windows.changed_calls(ctx.state.expanded, document, difference)
     pairs = [(caller.server, callee.server) for caller, callee in calls if caller.site == callee.site]
+    pairs = [(first, second) for first, second in pairs if first != second]
     changed = conditions.changed_servers(difference) if pairs else set()
     return {server for pair in pairs if changed.issuperset(pair) for server in pair if server}
 

@@ -7,7 +7,7 @@ the servers that must not restart yet.
 
 from collections.abc import Iterator
 
-from coordinator import errors, names
+from coordinator import errors, features, names
 from coordinator.config import (
     applications,
     core_params,
@@ -20,6 +20,7 @@ from coordinator.config import (
 )
 from coordinator.config.changes import application_changes, diff
 from coordinator.host import logs
+from coordinator.mic.config import known_versions
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status, server_lists
 from coordinator.mic.rollout.rules import policy
@@ -170,22 +171,42 @@ def check_references(ctx: context.RequestContext, proposal: request.Proposal) ->
 def changed_references(
     active: expansion.Expanded, difference: diff.Difference
 ) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
-    """Yield each running role whose reference gets another value, with the role that the reference names."""
+    """Yield each running role whose reference gets another value, with the role that the reference names. The change
+    may rename either role.
+    """
+    renamed = _renamed_roles(active, difference)
+    roles = {**active.roles, **renamed} if renamed else active.roles
     for change in difference.roles:
-        if change.placed is not None and (old := active.roles.get(change.role)) is not None and old.running:
+        if change.placed is not None and (old := roles.get(change.role)) is not None and old.running:
             for reference, value in change.placed.references.items():
-                callee = active.roles.get(references.role_of(reference))
-                if callee is not None and old.references.get(reference, value) != value:
+                callee = roles.get(references.role_of(reference))
+                if (
+                    callee
+                    and old.references.get(references.with_role(reference, callee.name), value) != value
+                ):
                     yield old, callee
+
+
+def _renamed_roles(
+    active: expansion.Expanded, difference: diff.Difference
+) -> dict[names.RoleName, expansion.PlacedRole]:
+    """Return the active roles that a change renames, by their new names."""
+    stopping = (active.roles.get(one.role) for one in difference.roles if one.action is diff.RoleAction.STOP)
+    by_identity = {one.identity: one for one in stopping if one}
+    return {
+        one.role: by_identity[one.placed.identity]
+        for one in difference.roles
+        if one.placed and one.placed.identity in by_identity
+    }
 
 
 def changed_calls(
     active: expansion.Expanded, document: model.Document, difference: diff.Difference
 ) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
-    """Yield those `changed_references` whose caller and callee belong to different applications and servers."""
+    """Yield those `changed_references` whose caller and callee belong to different applications."""
     for caller, callee in changed_references(active, difference) if document.applications else ():
-        owners = {applications.of_role(document, one.name) for one in (caller, callee)}
-        if len(owners) > 1 and callee.running and caller.server != callee.server:
+        owners = {applications.owner(active.document, document, one) for one in (caller, callee)}
+        if len(owners) > 1 and callee.running:
             yield caller, callee
 
 
@@ -199,16 +220,29 @@ def call_warnings(
     if not (rules.stages or rules.window):
         return
     moving = {one.role for one in difference.roles if rules.window and one.action is diff.RoleAction.MOVE}
-    pairs = {
-        f"{caller.name} calls {callee.name}"
-        for caller, callee in changed_calls(ctx.state.expanded, document, difference)
-        if caller.site != callee.site or not moving.isdisjoint((caller.name, callee.name))
-    }
-    if pairs:
+    paired = {one.name for one in ctx.state.expanded.seconds}
+    causes: dict[str, set[str]] = {}
+    bound: list[tuple[str, set[names.ServerName]]] = []
+    for caller, callee in changed_calls(ctx.state.expanded, document, difference):
+        roles, servers = {caller.name, callee.name}, {one.server for one in (caller, callee) if one.server}
+        call = f"{caller.name} calls {callee.name}"
+        if len(servers) > 1 and (caller.site != callee.site or roles & moving):
+            causes.setdefault("a role does not follow one that moves or runs at another site", set()).add(
+                call
+            )
+        elif roles & paired:
+            causes.setdefault("a role does not follow the second instance of `standby_on`", set()).add(call)
+        elif rules.window:  # following only ends the wait for a window
+            bound.append((call, servers))
+    involved = {server for _, servers in bound for server in servers}
+    if older := set(known_versions.servers_lacking(ctx, features.FOLLOWED_CALLS, involved) if bound else ()):
+        version = features.release(features.FOLLOWED_CALLS.since)
+        cause = f"an agent older than {version} does not follow the other side, and runs on {wording.listing(sorted(older))}"
+        causes[cause] = {call for call, servers in bound if servers & older}
+    for cause, calls in causes.items():
         yield (
-            f"two applications may switch to a new address or port at different times ({wording.listing(sorted(pairs))}), "
-            "because a role does not follow one that moves or runs at another site; "
-            "to switch them together, apply that part separately with --now"
+            f"two applications may switch to a new address or port at different times ({wording.listing(sorted(calls))}), "
+            f"because {cause}; to switch them together, apply that part separately with --now"
         )
 
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.support import two_teams
+from tests.support import granted_teams, two_teams
 
 pytestmark = pytest.mark.anyio
 
 
-def source(port, callee):
+def source(port, callee, *changes):
     return two_teams.source(
         "1",
         "1",
@@ -15,6 +15,7 @@ def source(port, callee):
             shop={"templates": {"shop": {"params": {"ready": {"tcp": port}}}}},
             signs={"templates": {"signs": {"params": {"environment": {"SHOP": f"{{port:{callee}}}"}}}}},
         ),
+        *changes,
     )
 
 
@@ -32,3 +33,41 @@ async def test_a_gradual_change_warns_about_a_call_to_another_site(callee, optio
     code, response = await teams.apply(source(9001, callee), dry_run=True, **options)
     assert code == "", response
     assert ("(south-signs calls north-shop)" in str(response)) is warns
+
+
+@pytest.mark.parametrize(("options", "warns"), [(two_teams.NIGHT, True), ({"at_once": True}, False)])
+async def test_a_change_with_a_window_warns_about_an_agent_that_does_not_follow_a_call(options, warns):
+    teams = await two_teams.Teams().open(source(9000, "shop"))
+    teams.servers["south-a"].speaks = 7
+    await teams.run(4)
+    code, response = await teams.apply(source(9001, "shop"), dry_run=True, **options)
+    assert code == "", response
+    found = [one for one in response["warnings"] if "older than 0.7.0" in one]
+    assert ["(south-signs calls south-shop)" in one and "on south-a;" in one for one in found] == [
+        True
+    ] * warns
+
+
+async def test_a_change_that_renames_the_callee_still_warns_about_a_call_to_another_site():
+    def with_till(port, name):
+        role = {"like": "shop", "params": {"identity": "north-till", "ready": {"tcp": port}}}
+        north = {"roles": {name: role}, "structure": {"a": ["shop", "signs", name]}}
+        return source(9000, f"north-{name}", {"sites": {"north": north}})
+
+    teams = await granted_teams.Teams().open(with_till(9100, "till"))
+    code, response = await teams.apply(with_till(9101, "desk"), dry_run=True, **two_teams.NIGHT)
+    assert code == "", response
+    assert "(south-signs calls north-till)" in str(response)
+
+
+async def test_a_change_with_a_window_warns_about_a_second_instance(monkeypatch):
+    monkeypatch.setattr(two_teams, "SERVERS", (*two_teams.SERVERS, "north-b"))
+    params = {name: [name] for name in ("standby", "synced", "promote")} | {"standby_on": "north-b"}
+    north = {"servers": {"b": "10.7.1.2"}, "roles": {"shop": {"params": params}}, "structure": {"b": []}}
+    teams = await granted_teams.Teams().open(source(9000, "shop", {"sites": {"north": north}}))
+    changed = source(9001, "shop", {"sites": {"north": north}})
+    code, response = await teams.apply(changed, dry_run=True, **two_teams.NIGHT)
+    assert code == "", response
+    assert any(
+        "(north-signs calls north-shop)" in one and "standby_on" in one for one in response["warnings"]
+    )

@@ -85,3 +85,57 @@ def test_a_server_follows_only_to_a_port_on_which_the_other_server_stays(followe
 )
 def test_a_server_asks_only_about_a_new_value_of_a_call_that_stays_at_its_site(current, desired):
     assert not calls.for_switch(current, desired, "n1").partners
+
+
+def site(application, port, *, signs_on, renamed="", standby=None):
+    """Return an application's excerpt. `renamed` gets another name, and `standby` is a role with its second server."""
+    plain = msgspec.json.decode(
+        application_server.document(ports={"shop": port, "signs": 9001}, servers=("n1", "n2", "n3"))
+    )
+    names = {name: f"new-{name}" if name == renamed else name for name in ("shop", "signs")}
+    plain["templates"]["signs"]["params"]["command"].append(f"{{port:{names['shop']}}}")
+    plain["roles"] = {new: {"like": old, "params": {"identity": old}} for old, new in names.items()}
+    plain["structure"] = {"north": {"n1": [names["shop"]], "n2": [], "n3": []}}
+    plain["structure"]["north"][signs_on].append(names["signs"])
+    if standby:
+        plain["roles"][standby[0]]["params"] |= {"standby": ["standby"], "standby_on": standby[1]}
+    expanded = expansion.expand(msgspec.convert(plain, model.Document))
+    return applications.restrict_roles(expanded, lambda role: role.identity == application)
+
+
+def follows(follower, leader, change=None, **layout):
+    """Return whether an application on a server follows another one that has switched to a new port."""
+    (own, own_server), (other, other_server) = follower, leader
+    current = site(own, 80, **layout)
+    desired, ahead = (site(name, 81, **layout, **(change or {})) for name in (own, other))
+    if own_server != other_server:
+        reported = calls.settled_sides(ahead, ahead, other_server)
+        return calls.for_switch(current, desired, own_server).must_follow(reported)
+    positions = {
+        own: calls.Position(current.by_server[own_server], current, desired),
+        other: calls.Position(ahead.by_server[own_server], ahead, ahead),
+    }
+    return calls.following_applications(positions) == {own}
+
+
+@pytest.mark.parametrize("renamed", ["shop", "signs"])
+@pytest.mark.parametrize("signs_on", ["n1", "n2"])
+def test_either_side_follows_a_switch_that_also_renames_a_role(renamed, signs_on):
+    sides = ("shop", "n1"), ("signs", signs_on)
+    for follower, leader in (sides, sides[::-1]):
+        assert follows(follower, leader, {"renamed": renamed}, signs_on=signs_on)
+
+
+@pytest.mark.parametrize(
+    ("second", "other"),
+    [
+        (("shop", "n3"), ("signs", "n2")),
+        (("shop", "n2"), ("signs", "n2")),
+        (("signs", "n3"), ("shop", "n1")),
+        (("signs", "n1"), ("shop", "n1")),
+    ],
+)
+def test_a_second_instance_follows_but_is_not_followed(second, other):
+    """The second instance has no window unless another role of its application changes on its server."""
+    assert follows(second, other, signs_on="n2", standby=second)
+    assert not follows(other, second, signs_on="n2", standby=second)
