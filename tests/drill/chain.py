@@ -51,6 +51,8 @@ class Branch:
     job_server: str = "a"
     more_roles: dict = dataclasses.field(default_factory=dict)
     """Roles with `run_on` that a step has added."""
+    till_port: int = 0
+    """The port of a till that a program of the signs calls from another server, or 0 if the branch has neither."""
 
     @property
     def servers(self):
@@ -85,6 +87,16 @@ class Branch:
         for letter in "ab" if has_signs else ():
             roles[f"sign-{letter}"] = {"like": "sign"}
             structure[letter].append(f"sign-{letter}")
+        if self.till_port:
+            server = [os.path.realpath(sys.executable), "-IS", "-m", "http.server", str(self.till_port)]
+            roles["till"] = {
+                "type": "process",
+                "params": {"command": server, "ready": {"tcp": self.till_port}},
+            }
+            environment = {"VERSION": "{port:till}", "SUFFIX": ".call"}
+            roles["panel"] = {"like": "sign", "params": {"environment": environment}}
+            structure["a"].append("till")
+            structure["b"].append("panel")
         for order, letter in enumerate("ab"[: self.relays], 1):
             roles[f"ic{order}"] = {"type": "ic", "order": order}
             structure[letter].append(f"ic{order}")
@@ -230,8 +242,8 @@ class Chain:
         }  # fmt: skip
 
     def _signs(self):
-        script = 'echo "$VERSION" >> "$JOURNAL"; [ "$VERSION" = "$(basename "$VERSION" -broken)" ] && exec sleep infinity'
-        environment = {"VERSION": "{var:version}", "JOURNAL": f"{self.record.journals}/{{server}}.signs"}
+        script = 'echo "$VERSION" >> "$JOURNAL$SUFFIX.signs"; [ "$VERSION" = "$(basename "$VERSION" -broken)" ] && exec sleep infinity'
+        environment = {"VERSION": "{var:version}", "JOURNAL": f"{self.record.journals}/{{server}}"}
         sign = {"type": "process", "params": {"command": ["sh", "-c", script], "environment": environment}}
         if self.signs_token:
             sign["params"]["user"] = SIGNS_USER

@@ -9,7 +9,7 @@ from tests.drill.steps import step
 FOLLOW_S = 45.0
 
 
-def _quiet_branches(chain):
+def quiet_branches(chain):
     """The calm branches, if no release is waiting."""
     is_waiting = any(
         one.end > time.monotonic() for site in chain.record.sites.values() for one in site.closed_windows
@@ -17,12 +17,12 @@ def _quiet_branches(chain):
     return [] if is_waiting or chain.off else [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
-def _closed_window(name):
+def closed_window(name):
     hour = time.gmtime().tm_hour + chains.ZONES[name]
     return "--window", f"{(hour + 5) % 24:02}:00-{(hour + 7) % 24:02}:00"
 
 
-@step(_quiet_branches)
+@step(quiet_branches)
 def start_a_rotation_on_one_server(chain, name):
     """A rotation waits for its window, and a technician opens the window of one server. The other one must follow."""
     site, branch = chain.record.sites[name], chain.branches[name]
@@ -30,7 +30,7 @@ def start_a_rotation_on_one_server(chain, name):
     with changes.requested(chain) as result:
         branch.password = password
         site.passwords.append((time.monotonic(), password))
-        options = (*_closed_window(name), "--wait", "scheduled", "--timeout", "30s")
+        options = (*closed_window(name), "--wait", "scheduled", "--timeout", "30s")
         result(done := chain.run("secret", "put", f"db/{name}", *options, text=password))
     if done.returncode:
         return
@@ -41,7 +41,7 @@ def start_a_rotation_on_one_server(chain, name):
         chain.record.violations.append(f"P10: the shops at {name} have not all switched to {password}")
 
 
-@step(_quiet_branches)
+@step(quiet_branches)
 def replace_a_machine_before_the_window(chain, name):
     """The new machine must start the release that its branch runs, not the one that waits."""
     if chain.writers[name].active != f"{name}-b":
@@ -49,7 +49,7 @@ def replace_a_machine_before_the_window(chain, name):
         upkeep.replace_machine(chain, f"{name}-b")
 
 
-@step(_quiet_branches)
+@step(quiet_branches)
 def move_the_job(chain, name):
     """A release comes with the move of a job between the servers of the two shops, which must still take turns."""
     new, branch = chain.build_release(), chain.branches[name]

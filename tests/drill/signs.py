@@ -26,12 +26,12 @@ def _expect(chain, version):
         chain.record.violations.append(f"P14: the signs run {found} instead of release {version}")
 
 
-def _is_possible(chain):
+def is_possible(chain):
     is_frozen = time.monotonic() < chain.notes.get("frozen", 0)
     return chain.offers("apply", "--app") and not is_frozen
 
 
-def _open(chain):
+def add_application(chain):
     """Add the application, unless the chain has it."""
     if not chain.signs:
         chain.signs = "0"
@@ -58,10 +58,10 @@ def _release(chain, *options, suffix="", wait="20s", token=""):
     return None
 
 
-@step(lambda chain: [("urgent",), ("broken",)] if _is_possible(chain) else [], weight=2)
+@step(lambda chain: [("urgent",), ("broken",)] if is_possible(chain) else [], weight=2)
 def release_signs_while_the_shop_waits(chain, how):
     """The shop's release must neither start nor be reverted."""
-    _open(chain)
+    add_application(chain)
     changes.release(chain, "all", "window-nowhere")
     options = ("--urgent",) if how == "urgent" else ("--auto-revert", "--stage-time", "5s")
     before = _release(chain, *options, suffix="-broken" * (how == "broken"), wait="60s")
@@ -87,10 +87,10 @@ def _grant(chain):
     ).strip()  # a restore may lose it
 
 
-@step(lambda chain: [()] if _is_possible(chain) and chain.offers("admin token create", "deploy:") else [])
+@step(lambda chain: [()] if is_possible(chain) and chain.offers("admin token create", "deploy:") else [])
 def release_signs_with_their_token(chain):
     """The team's token releases the signs, but can neither start nor undo the waiting release of the shop."""
-    _open(chain)
+    add_application(chain)
     _grant(chain)
     changes.release(chain, "all", "window-nowhere")
     for words in (
@@ -110,13 +110,13 @@ def _meanwhile(chain):
     choices = [(name, *words) for name in names for words in steps.KINDS[name].choices(chain)[:1]]
     choices += [("restore",)] * 2 * (len(chain.coordinators) == 1)
     choices += [("upgrade",)] * bool(chain.launchers)
-    return choices if _is_possible(chain) else []
+    return choices if is_possible(chain) else []
 
 
 @step(_meanwhile, weight=3)
 def hold_signs_during(chain, name, *words):
     """A release of the signs waits for a window that does not open, whatever else happens, until its team starts it."""
-    _open(chain)
+    add_application(chain)
     hour = time.gmtime().tm_hour + 18
     window = ("--window", f"{(hour - 1) % 24:02}:00-{(hour + 2) % 24:02}:00")
     if _release(chain, *window, "--wait", "scheduled") is None:
