@@ -406,6 +406,8 @@ class ServerView(msgspec.Struct, frozen=True):
     """`online`, `offline` or `not_installed`."""
     application_revisions: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
     """The revision of each application that runs a later one than `revision`. The field is absent if there is none."""
+    release_names: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
+    """The first revision of each renumbered release that the server runs, by application, or under `""` for `revision`."""
 
 
 class LowDisk(msgspec.Struct, frozen=True):

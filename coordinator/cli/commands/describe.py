@@ -69,7 +69,9 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     facts = {
         "site": server.site or "-",
         "address": view.address or "-",
-        "revision": f"{status.format_revisions(server)} ({server.level})" if server.revision else "none yet",
+        "revision": f"{status.format_revisions(server, wide=True)} ({server.level})"
+        if server.revision
+        else "none yet",
         "version": status.versions(server),
     }
     if not view.reason:

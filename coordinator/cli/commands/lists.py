@@ -69,7 +69,9 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
         console.say("\n".join(item.server for item in result))
     else:
         wide = form == "wide"
-        rows = [(*status.server_row(item), *(_wide_cells(item) if wide else ())) for item in result]
+        rows = [
+            (*status.server_row(item, wide=wide), *(_wide_cells(item) if wide else ())) for item in result
+        ]
         head = (
             *status.SERVER_HEAD,
             *(("LEVEL", "ONLINE", "ROLES", "VERSION", *machine_text.HEAD) if wide else ()),

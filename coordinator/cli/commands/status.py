@@ -252,7 +252,9 @@ def _print_status(
         console.say_coloured([*problem_text.table(console, view, every=False), *_tree(console, view)])
     else:
         every = form == "wide"
-        server_lines = _servers(console, view) if details else _delayed_servers_table(console, view)
+        server_lines = (
+            _servers(console, view, wide=every) if details else _delayed_servers_table(console, view)
+        )
         notes = [session.clean(line) for line in status_summary.notes(view, every=every)]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
@@ -311,8 +313,8 @@ def _delayed_servers_table(console: session.Session, view: base.StatusView) -> l
     return ["", *table, *([more] if more else [])] if table or more else []
 
 
-def _servers(console: session.Session, view: base.StatusView) -> list[str]:
-    rows = [server_row(server) for site in view.sites for server in site.servers]
+def _servers(console: session.Session, view: base.StatusView, *, wide: bool) -> list[str]:
+    rows = [server_row(server, wide=wide) for site in view.sites for server in site.servers]
     return ["", *condition_text.table(console, SERVER_HEAD, rows)] if rows else []
 
 
@@ -322,10 +324,15 @@ def versions(server: base.ServerView) -> str:
     return f"{server.program} (workers {older})" if older else server.program
 
 
-def format_revisions(server: base.ServerView) -> str:
-    """Format the revision of a server, and those of its applications that run a later one."""
-    later = server.application_revisions or {}
-    return ", ".join((server.revision, *(f"{name} {revision}" for name, revision in later.items())))
+def format_revisions(server: base.ServerView, *, wide: bool = False) -> str:
+    """Format the revision of a server, and those of its applications that run a later one. A release keeps the number with
+    which it began, and the `wide` form adds its later number.
+    """
+    parts, renamed = [], server.release_names or {}
+    for name, revision in {"": server.revision, **(server.application_revisions or {})}.items():
+        suffix = f" (now {revision})" if wide and name in renamed else ""
+        parts.append(f"{name} {renamed.get(name, revision)}{suffix}".lstrip())
+    return ", ".join(parts)
 
 
 def reason_of(server: base.ServerView) -> str:
@@ -334,10 +341,11 @@ def reason_of(server: base.ServerView) -> str:
     return f"{state}: {server.reason}" if state and server.reason else state or server.reason
 
 
-def server_row(server: base.ServerView) -> tuple[str, ...]:
+def server_row(server: base.ServerView, *, wide: bool = False) -> tuple[str, ...]:
     reason = f"{reason_of(server)} (id {server.id})" if server.id else reason_of(server)
     span = "" if server.since_s is None else durations.format_duration(server.since_s)
-    return (server.server, *condition_text.cells(server), server.site, span, format_revisions(server), reason)
+    revisions = format_revisions(server, wide=wide)
+    return (server.server, *condition_text.cells(server), server.site, span, revisions, reason)
 
 
 def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:

@@ -6,7 +6,8 @@ API's fields and on the servers.
 
 from collections.abc import Iterable, Mapping
 
-from coordinator.mic.request import context
+from coordinator import names
+from coordinator.mic.request import context, tracks
 from coordinator.propagation import convergence
 
 
@@ -50,6 +51,16 @@ def first_revision(ctx: context.RequestContext, revision: int) -> int:
 def name_of(ctx: context.RequestContext, revision: int) -> int:
     """Return the number under which messages name the release in a revision."""
     return first_revision(ctx, revision) or revision
+
+
+def of_versions(ctx: context.RequestContext, versions: Mapping[str, names.Version]) -> dict[str, str]:
+    """Name the renumbered releases among the `versions` of some applications. An empty key stands for those of `ctx`."""
+    generation, known, result = ctx.state.version.generation, tracks.application_names(ctx.root.state), {}
+    for name, version in versions.items():
+        own = tracks.context_for_track(ctx, name) if name in known else ctx
+        if version.generation == generation and (first := first_revision(own, version.revision)):
+            result[name] = str(names.Version(generation, first))
+    return result
 
 
 def message_of(ctx: context.RequestContext, revision: int) -> str:

@@ -19,7 +19,15 @@ from coordinator.mic.config import compatibility_mode, revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
-from coordinator.mic.request import context, health, long_poll, other_names, server_requests, tracks
+from coordinator.mic.request import (
+    context,
+    health,
+    long_poll,
+    other_names,
+    release_names,
+    server_requests,
+    tracks,
+)
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.servers import unplaced
@@ -530,7 +538,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
     observed = ctx.convergence
     facts, target = observed.facts[server], observed.targets[server]
     ack, linked = facts.report, bool(facts.links)
-    roles = ctx.state.expanded.by_server.get(target.name, ())
+    roles, later = ctx.state.expanded.by_server.get(target.name, ()), _later_revisions(ctx, ack)
     return base.ServerView(
         server=target.name,
         site=target.site,
@@ -547,18 +555,19 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         },
         parent=_last_relay_name(ctx, facts.links),
         **health.server_condition(ctx, server)._asdict(),
-        application_revisions=_later_revisions(ctx, ack) or msgspec.UNSET,
+        application_revisions={name: str(version) for name, version in later.items()} or msgspec.UNSET,
+        release_names=(ack and release_names.of_versions(ctx, {"": ack.version, **later})) or msgspec.UNSET,
     )
 
 
-def _later_revisions(ctx: context.RequestContext, ack: messages.AckState | None) -> dict[str, str]:
+def _later_revisions(ctx: context.RequestContext, ack: messages.AckState | None) -> dict[str, names.Version]:
     """Return the revision of each application that is ahead of the oldest one on its server."""
     if ack is None or not ack.applications:
         return {}
     known = {name for part in ack.applications for name in part.applications}
     known.update(tracks.application_names(ctx.root.state))
     versions = {name: by_application.ack_for_applications(ack, (name,)).version for name in sorted(known)}
-    return {name: str(version) for name, version in versions.items() if version != ack.version}
+    return {name: version for name, version in versions.items() if version != ack.version}
 
 
 def _last_relay_name(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
