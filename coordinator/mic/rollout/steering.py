@@ -308,7 +308,7 @@ async def _abort(
         joint = tracks.context_for_track(ctx, tracks.JOINT)
         predicted = await _abort(joint, caller, record, is_owed=is_owed, dry_run=dry_run)
         if not dry_run:
-            await _end_on_own_track(ctx, caller, record, reason)
+            await controller.end_release_undone_by_migration(ctx, caller)
         return predicted
     await _limit_abort(txn, caller)
     predicted = undo_notes.add_abort_note(
@@ -323,17 +323,6 @@ async def _limit_abort(txn: transaction.Transaction, caller: context.Caller) -> 
     if caller.team is not None:
         await txn.wait_for_calls()
     await shared_windows.check_undo(txn.ctx, txn.state)
-
-
-async def _end_on_own_track(
-    ctx: context.RequestContext, caller: context.Caller, record: Record, reason: str
-) -> None:
-    """End an aborted release whose undo the joint track has taken over."""
-    txn = transaction.Transaction(ctx, caller)
-    txn.detail = f"{guards.describe(record)}: ended, because a migration undoes it"
-    txn.end_owed(record)
-    txn.save(rollout_record.mark_aborted(msgspec.structs.replace(record, owing=()), reason))
-    await txn.commit()
 
 
 async def steer_migration(

@@ -12,7 +12,14 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
-from coordinator.mic.rollout.planning import observation, owed_releases, returns, shared_holds, shared_windows
+from coordinator.mic.rollout.planning import (
+    guards,
+    observation,
+    owed_releases,
+    returns,
+    shared_holds,
+    shared_windows,
+)
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
@@ -42,6 +49,9 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     await recovered_pause.restore(
         tracks.joint_context(ctx)
     )  # any other commit would extend its hold to all applications
+    if _release_undone_by_migration(ctx) is not None:
+        async with ctx.write_lock:
+            await end_release_undone_by_migration(ctx, context.Caller(AUTHOR, "", base.Verb.STEER, ""))
     await _end_shared_holds(ctx)
     delays = [await _update_earlier_revisions(ctx)]
     views = tracks.busy_contexts(ctx)
@@ -54,6 +64,30 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
             _LOG.warning("rollout delayed", reason=problem.message)
             delays.append(TURNS_POLL_S)
     return min((delay for delay in delays if delay is not None), default=None)
+
+
+def _release_undone_by_migration(ctx: context.RequestContext) -> tuple[str, Record] | None:
+    """Return the track and the record of an application's unfinished release whose undo the joint track has taken over."""
+    state, undo = ctx.root.state, ctx.root.state.latest_rollout.record
+    if undo is None or undo.migration is None or not undo.migration.back:
+        return None
+    found = ((name, one) for name, latest in state.application_rollouts.items() for one in latest.unfinished)
+    return next(((name, one) for name, one in found if one.id == undo.id), None)
+
+
+async def end_release_undone_by_migration(ctx: context.RequestContext, caller: context.Caller) -> None:
+    """End an aborted release on its own track, once the joint track has begun to undo it. If the coordinator fails between
+    those two transactions, `reconcile` ends the release before it takes any other action. The caller must hold `write_lock`.
+    """
+    undo, found = ctx.root.state.latest_rollout.record, _release_undone_by_migration(ctx)
+    if undo is None or found is None:
+        return
+    track, record = found
+    txn = transaction.Transaction(tracks.context_for_track(ctx, track), caller)
+    txn.detail = f"{guards.describe(record)}: ended, because a migration undoes it"
+    txn.end_owed(record)
+    txn.save(rollout_record.mark_aborted(msgspec.structs.replace(record, owing=()), undo.reason))
+    await txn.commit()
 
 
 async def _end_shared_holds(ctx: context.RequestContext) -> None:

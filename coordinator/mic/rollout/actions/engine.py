@@ -555,7 +555,10 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
     await undo_plans.check_freezes(ctx, document, change_plan)
     if change_plan.refusals:
-        raise request.RuleViolationError(change_plan.refusals)
+        migration_plan = await plan_migration(ctx, document.document, (), is_abort=True)
+        can_wait = migration_plan.steps and not migration_plan.refusals
+        hint = undo_plans.hint_to_wait_for([running, *undo_plans.other_rollouts(ctx)]) if can_wait else ""
+        raise request.RuleViolationError(change_plan.refusals, hint)
     txn.loses_source = await undo_plans.loses_source(ctx, document, ctx.state.version.revision) or (
         staged is not None and await undo_plans.loses_source(ctx, staged, running.version.revision)
     )

@@ -2,6 +2,8 @@
 against the change rules and the freezes. Nothing is stored here.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 
 from coordinator import errors
@@ -13,6 +15,7 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout.planning import guards, withdrawn_changes
 from coordinator.mic.rollout.tracks import overtaking, request, write_back
 from coordinator.mic.state.rollout_record import Record
+from coordinator.support import wording
 
 
 class MigrationNeededError(request.RuleViolationError):
@@ -63,18 +66,24 @@ def migration_error(
 ) -> MigrationNeededError:
     """Return the error for an undo that the track of `ctx` cannot perform as a migration."""
     hint = "an administrator can undo the release with a migration, by running `tiercast rollout abort`"
-    if others := other_rollouts(ctx):
-        hint = (
-            f"the undo needs a migration, which must wait for {guards.describe(others[0])}; "
-            "let that rollout end or abort it, and then run `tiercast rollout abort` again"
-        )
-    return MigrationNeededError(refusals, hint)
+    others = other_rollouts(ctx)
+    return MigrationNeededError(refusals, hint_to_wait_for(others) if others else hint)
+
+
+def hint_to_wait_for(rollouts: Sequence[Record]) -> str:
+    """Return what to do about an undo that needs a migration, which cannot start before these rollouts have ended."""
+    aborts = (guards.scope_hint_to_release("`tiercast rollout abort`", one) for one in rollouts)
+    return (
+        f"the undo needs a migration, which must wait for {wording.listing(map(guards.describe, rollouts))}; "
+        f"wait until then or run {wording.listing(aborts)}, and then repeat this abort as an administrator"
+    )
 
 
 def other_rollouts(ctx: context.RequestContext) -> list[Record]:
     """Return the rollouts of the other tracks that keep a migration from starting."""
     joint = ctx.root.state.latest_rollout.in_progress if ctx.track else None
-    return [joint] if joint is not None else write_back.other_tracks_staged_rollouts(ctx)
+    staged = write_back.other_tracks_staged_rollouts(ctx)
+    return staged if joint is None or joint in staged else [joint, *staged]
 
 
 async def alters_other_applications(ctx: context.RequestContext, record: Record) -> bool:

@@ -1,7 +1,10 @@
 """A rollback, an abort and `--replace` undo one release, and their forecasts say what they will do."""
 
+import datetime as dt
+
 import pytest
 
+from coordinator import errors
 from coordinator.apitypes import base
 from tests.support import branches, two_teams
 from tests.support.branches import document
@@ -324,3 +327,29 @@ async def test_an_abort_starts_a_waiting_pin_only_at_a_site_that_has_started_the
     is_pilot = site == "north"
     assert taken_along(response) == ({pinned} if is_pilot else set())
     assert (teams.versions("shop"), teams.versions("shop", 2)) == ("1 1", "us eu" if is_pilot else "eu eu")
+
+
+# --- an undo that needs a migration -----------------------------------------------------------------------------------
+
+
+async def test_the_next_coordinator_ends_a_release_whose_undo_has_begun_as_a_migration():
+    idle = settings(idle={"templates": {"idle": {"type": "process", "params": {"command": ["true"]}}}})
+    teams = await two_teams.Teams().open(source("1", "1", idle, is_declared=False))
+    expires = f"{dt.datetime.fromtimestamp(teams.world.clock.wall(), dt.UTC) + dt.timedelta(days=7):%Y-%m-%d}"
+    override = {"D3": {"author": "ada", "reason": "both addresses work", "expires": expires}}
+    forced = {"sites": {"south": {"servers": {"a": "10.7.2.11"}}}, "overrides": override}
+    await teams.change(source("1", "1", idle, forced, is_declared=False), auto_revert=True, stage_s=600.0)
+    release = teams.ctx.state.application_rollouts["default"].in_progress
+
+    def fail_once_the_migration_is_stored(_txn):
+        if teams.ctx.state.latest_rollout.migration is not None:
+            raise errors.NoQuorumError("the coordinator has failed")
+
+    teams.world.store.before = fail_once_the_migration_is_stored
+    assert (await teams.steer("abort", application="default"))[0] == "no_quorum"
+    teams.world.store.before = lambda _txn: None
+    await teams.fail_over()
+    assert teams.ctx.state.application_rollouts["default"].in_progress.id == release.id
+    await teams.run(2)
+    own = teams.ctx.state.application_rollouts["default"]
+    assert (own.unfinished, own.record.state, own.record.reason) == ((), "aborted", "aborted by admin")
