@@ -180,8 +180,7 @@ async def _add_context_warnings(
     record = ctx.state.latest_rollout.in_progress
     if course.replaces and record is not None and not change.withdraws_release:
         warnings += (transition.RuleWarning("replace", f"this change replaces {guards.describe(record)}"),)
-    if change.options.replace:
-        warnings += tuple(_joint_replacement_warnings(ctx, change, change_plan))
+    warnings += tuple(_joint_replacement_warnings(ctx, change, change_plan))
     if change.is_rollback and change.application and course.passes and record and not record.activated:
         advice = guards.scope_hint_to_release("to withdraw it, run `tiercast rollout abort`", record)
         warnings += (transition.RuleWarning("rollout", f"{guards.describe(record)} continues; {advice}"),)
@@ -210,27 +209,34 @@ def _joint_replacement_warnings(
 ) -> Iterator[transition.RuleWarning]:
     """Say what `--replace` does to the joint releases that include applications which the change leaves alone."""
     joint = ctx.root.state.latest_rollout
-    halted = [one for one in joint.owed if one.is_halted and not one.is_replaced]
-    if ctx.track:
-        for record in halted if change.application or change_plan.verdict != "unchanged" else ():
-            if ctx.track in (record.applications or (ctx.track,)):
-                action = "retry" if record.state is rollout_record.State.STOPPED else "resume"
-                yield transition.RuleWarning(
-                    "replace",
-                    f"{guards.describe(record)} is a joint release, so it stays {record.state} and holds its servers "
-                    f"back; to continue it, run `tiercast rollout {action} --revision {record.first_version.revision}`",
-                )
+    if change.spares_joint_release and joint.staged is not None:
+        result = "passes it as an urgent change" if change.options.urgent else "cannot replace it"
+        yield transition.RuleWarning(
+            "replace",
+            f"{guards.describe(joint.staged)} is a joint release, so it continues for all of its applications, and "
+            f"this change {result}",
+        )
+    if not change.options.replace:
         return
-    own = {change.application} if change.application else set(change.applications)
-    running = joint.in_progress
-    for record in (*halted, *([running] if running and not running.is_replaceable else ())):
-        if own and (others := sorted(set(record.applications) - own)):
-            result = "continues without its controls" if record.activated else "is withdrawn too"
+    for record in joint.unfinished if change.application or change_plan.verdict != "unchanged" else ():
+        if ctx.track:
+            stays = ctx.track in (record.applications or (ctx.track,))
+        else:
+            stays = record.has_other_applications(change.applications) and not record.is_system_wide
+        if stays and record.activated and record.is_halted and not record.is_replaced:
+            action = "retry" if record.state is rollout_record.State.STOPPED else "resume"
             yield transition.RuleWarning(
                 "replace",
-                f"this change ends {guards.describe(record)}, which is a joint release, so its part for "
-                f"{wording.listing(others)} {result}",
+                f"{guards.describe(record)} is a joint release, so it stays {record.state} and holds its servers "
+                f"back; to continue it, run `tiercast rollout {action} --revision {record.first_version.revision}`",
             )
+    own = {change.application} if change.application else set(change.applications)
+    if not ctx.track and (staged := joint.staged) is not None and staged.has_other_applications(own):
+        yield transition.RuleWarning(
+            "replace",
+            f"this change ends {guards.describe(staged)}, which is a joint release, so its part for "
+            f"{wording.listing(sorted(set(staged.applications) - own))} is withdrawn too",
+        )
 
 
 async def _merge_with_running(

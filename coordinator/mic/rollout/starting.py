@@ -105,7 +105,7 @@ async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> Bui
     txn.store_secrets((*change.rotations, *proposal.requested.generated))
     revision = transaction.NewRevision(document, proposal.plan.difference, change.message)
     if change.options.replace:
-        engine.end_halted_releases(txn)
+        engine.end_halted_releases(txn, change.applications)
     if running is not None and (proposal.merged is not None or proposal.repeats_staged_rollout):
         return BuiltChange(txn, await _join_running_rollout(txn, running, proposal))
     if proposal.is_unchanged:
@@ -114,8 +114,8 @@ async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> Bui
         await engine.protect_due_references(txn)
     if proposal.passes:
         return BuiltChange(txn, await _pass_rollout(txn, proposal, revision))
-    if running is not None and proposal.replaces and running.activated:
-        owed_records.continue_as_owed(txn, running)
+    if running is not None and proposal.leaves_rollout_owed:
+        owed_records.continue_as_owed(txn, running, change.applications)
     elif running is not None:
         engine.supersede(txn, running, document)
     if change.prepare_only:

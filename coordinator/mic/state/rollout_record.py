@@ -7,7 +7,7 @@ come last and have a default.
 """
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import msgspec
 
@@ -257,6 +257,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def own_revision(self) -> int:
         """The revision that differs from the one before it only by the rollout's change."""
         return self.activated_as or self.version.revision
+
+    def has_other_applications(self, applications: Collection[str]) -> bool:
+        """Return whether the release names an application that is not among `applications`. No names stand for all."""
+        return bool(applications) and not set(self.applications).issubset(applications)
 
     def is_contained_in(self, version: names.Version) -> bool:
         """Return whether a revision contains the rollout's change."""

@@ -441,9 +441,12 @@ def exempt_from_keep(
     return servers
 
 
-def end_halted_releases(txn: transaction.Transaction) -> None:
-    """End the owed releases that are paused or have stopped, so that their servers can start the next change."""
-    txn.set_owed(tuple(record for record in txn.state.latest_rollout.owed if not record.is_halted))
+def end_halted_releases(txn: transaction.Transaction, applications: Collection[str] = ()) -> None:
+    """End the owed releases that are paused or have stopped, so that their servers can start the next change of some
+    `applications`. A release stays if other applications take part in it.
+    """
+    owed = txn.state.latest_rollout.owed
+    txn.set_owed(tuple(one for one in owed if not one.is_halted or one.has_other_applications(applications)))
 
 
 def supersede(

@@ -249,6 +249,8 @@ def rollout_conflict_error(record: rollout_record.Record, detail: str = "") -> e
             detail or " and needs a confirmation",
         )
     hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
+    if len(record.applications) > 1 and not (record.activated or record.is_system_wide):
+        hint += " and the whole document, because it is a joint release"
     return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
         hint=scope_hint_to_release(hint, record),

@@ -41,9 +41,11 @@ def unstarted_servers(
     ]
 
 
-def from_rollout(view: convergence.Convergence, record: Record) -> Record | None:
+def from_rollout(
+    view: convergence.Convergence, record: Record, unproven: Iterable[names.ServerId] = ()
+) -> Record | None:
     """Return the owed release of a rollout that has just ended, or None if no server owes the release. `Observer` later
-    finds the servers that the release does not affect.
+    finds the servers that the release does not affect. The `unproven` servers must stay healthy even if they have started it.
     """
     if record.state is not State.DONE or not record.activated or record.migration is not None:
         return None
@@ -54,6 +56,7 @@ def from_rollout(view: convergence.Convergence, record: Record) -> Record | None
         for server, one in view.targets.items()
         if view.facts[server].sync is convergence.Sync.APPLYING
     )
+    owing.update(view.targets[server].name for server in unproven if server in view.targets)
     if not owing:
         return None
     return msgspec.structs.replace(
@@ -122,6 +125,7 @@ def is_replaced_by(record: Record, successor: Record) -> bool:
     return (
         record.is_halted
         and successor.policy.has_replaced
+        and not record.has_other_applications(successor.applications)
         and not (successor.policy.is_of_team and record.changes_shared_part)
         and record.own_revision < successor.first_version.revision
     )

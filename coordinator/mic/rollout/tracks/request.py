@@ -65,6 +65,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a rollback to an application's active section is meant to withdraw its staged release."""
     other_applications: tuple[str, ...] = ()
     """If a whole document brings no change, its applications on which no part of the request acts."""
+    spares_joint_release: bool = False
+    """Whether `routing` has taken `--replace` out of the options, so that a staged joint release continues."""
 
     def __post_init__(self) -> None:
         kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}
@@ -142,6 +144,16 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     def ends_rollout(self) -> bool:
         """Whether the change ends the rollout in progress, whatever state that rollout is in."""
         return self.replaces or self.request.options.replace
+
+    @property
+    def leaves_rollout_owed(self) -> bool:
+        """Whether the rollout in progress keeps its controls, although the change takes its place."""
+        running = self.running
+        if running is None or not running.activated:
+            return False
+        return self.replaces or (
+            not running.is_system_wide and running.has_other_applications(self.applications)
+        )
 
     @property
     def is_unchanged(self) -> bool:

@@ -67,10 +67,37 @@ async def parts(
     ):
         return [part]
     result = await _divide(ctx, caller, change, requested)
+    if await _would_withdraw_other_sections(ctx, change, result):
+        result = await _divide(ctx, caller, _without_replace(change), requested)
     if omitted := await _omitted_staged_releases(ctx, change, requested, result):
         warnings = [await _omission_warning(requested, record) for record in omitted]
         requested = msgspec.structs.replace(requested, warnings=(*requested.warnings, *warnings))
     return [_with_warnings_of(part, requested) for part in result]
+
+
+async def _would_withdraw_other_sections(
+    ctx: context.RequestContext, change: request.ChangeRequest, own: list[ReleasePart]
+) -> bool:
+    """Return whether `--replace` for one section would end a staged joint release that is not merely an earlier edit of
+    that section. The request cannot repeat the rest of such a release, which would therefore be lost.
+    """
+    record, named = ctx.state.latest_rollout.staged, {change.application}
+    if not (
+        change.application and change.options.replace and record and record.has_other_applications(named)
+    ):
+        return False
+    if record.is_system_wide or all(part.ctx.track != tracks.JOINT for part in own):
+        return False
+    edited = await section_history.edited_sections(ctx, ctx.state.version.revision, record.version.revision)
+    return edited & _sections_of(ctx, record) != named
+
+
+def _without_replace(change: request.ChangeRequest) -> request.ChangeRequest:
+    """Return a request that leaves the rollout in progress running. If the request cannot wait, it passes the rollout."""
+    options = msgspec.structs.replace(change.options, replace=False)
+    if (options.at_once or change.is_rollback) and not options.is_given:
+        options = msgspec.structs.replace(options, at_once=False, urgent=True)
+    return msgspec.structs.replace(change, options=options, spares_joint_release=True)
 
 
 async def _omitted_staged_releases(

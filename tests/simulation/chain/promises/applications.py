@@ -109,8 +109,10 @@ def _site_window(source, name):
 def note_result(records, request):
     """Check the response to a request. Only the response shows whether the change is a migration, or is no change."""
     _check_accepted(records, request)
+    if "is a joint release, so it continues for all of its applications" in request.output:
+        _drop_replace(request)
     concerns_all = changes.is_migration(request) or _repeats_document_with_now(request)
-    if request.parts and (concerns_all or _ends_joint_release(records, request)):
+    if request.parts and (concerns_all or _withdraws_joint_release(request)):
         for team in PROGRAMS:
             _include(request, team)
     if request.parts and (hurried := _team_hurried_by_repeat(records, request)):
@@ -121,10 +123,23 @@ def note_result(records, request):
         _share_safeguards(request)
 
 
-def _ends_joint_release(records, request):
-    """Return whether `--replace` has ended a joint release, and has warned that this concerns the other team too."""
-    is_ended = "--replace" in request.words and "which is a joint release, so its part for" in request.output
-    return is_ended and records.excuse("P14: ends their joint rollout")
+def _drop_replace(request):
+    """A change of one section has left a staged joint release running. If it could not wait, it has passed that release."""
+    is_urgent = "passes it as an urgent change" in request.output
+    dropped = {"--replace", "--now", "--urgent"} if is_urgent else {"--replace"}
+    request.words = [word for word in request.words if word not in dropped] + ["--urgent"] * is_urgent
+
+
+def _withdraws_joint_release(request):
+    """Return whether a request has taken the change of a staged joint release back, which concerns both teams. The
+    section of the signs never holds such a change alone, because no other program depends on it.
+    """
+    may_undo = request.kind == "rollback" or team_named(request.words) != teams.SIGNS
+    return (
+        may_undo
+        and "--replace" in request.words
+        and "which is a joint release, so its part for" in request.output
+    )
 
 
 def _repeats_document_with_now(request):

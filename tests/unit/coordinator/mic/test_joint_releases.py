@@ -147,3 +147,62 @@ async def test_an_application_that_runs_a_joint_release_does_not_wait_with_the_o
     view = await teams.answer(base.Verb.APPLICATIONS, applications.Overview())
     states = {one["name"]: [site["state"] for site in one["sites"]] for one in view["applications"]}
     assert (states["shop"], states["signs"]) == (["current", "waiting"], ["waiting", "waiting"])
+
+
+WATCHED = {"rollout": {"auto_revert": True, "stage_time": "10m"}}
+
+
+@pytest.mark.parametrize("options", [{"at_once": True}, {"urgent": True}], ids=str)
+async def test_a_section_that_cannot_wait_passes_a_staged_joint_release_in_spite_of_replace(options):
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    response = await teams.change(source("1", "3", NIGHTLY), application="signs", replace=True, **options)
+    assert any("passes it as an urgent change" in one for one in response["warnings"])
+    assert (await teams.releases(), teams.versions("signs")) == ([("shop signs", "running")], "3 3")
+    assert teams.versions("shop", 2) == "eu eu"
+    await assert_ends_on(teams, source("1", "3", NIGHTLY, REGION))
+
+
+async def test_a_section_with_stages_cannot_replace_a_staged_joint_release():
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    code, problem = await teams.apply(source("1", "3", NIGHTLY), application="signs", replace=True)
+    assert (code, await teams.releases()) == ("conflict", [("shop signs", "running")])
+    assert "the whole document" in problem["hint"]
+
+
+async def test_the_shared_section_replaces_the_joint_release_that_it_has_started():
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    text = source("1", "1", NIGHTLY, {"variables": {"region": "asia"}})
+    await teams.change(text, application="default", replace=True)
+    await assert_ends_on(teams, text)
+
+
+@pytest.mark.parametrize("application", ["", "signs"])
+async def test_a_paused_joint_release_stays_paused_if_one_application_replaces_it(application):
+    teams = await two_teams.Teams().open(source("1", "1"))
+    revision = (await teams.change(source("1", "1", WATCHED, {"rollout": NIGHT}, REGION), 60))["version"][1]
+    assert teams.ctx.state.latest_rollout.in_progress.activated
+    assert (await teams.steer("pause", revision=revision))[0] == ""
+    for version in ("2", "3"):  # the second change finds the release owed
+        text = source("1", version, WATCHED, {"rollout": NIGHT}, REGION)
+        response = await teams.change(text, application=application, replace=True)
+        assert any("so it stays paused" in one for one in response["warnings"])
+        await teams.open_windows("shop")
+        assert teams.versions("shop", 2) == "eu eu"
+    assert (await teams.steer("resume", revision=revision))[0] == ""
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=20)
+    assert (teams.versions("shop", 2), teams.versions("signs")) == ("us us", "3 3")
+
+
+async def test_the_automatic_revert_of_a_joint_release_outlasts_the_replacement_by_one_application():
+    teams = await two_teams.Teams().open(source("1", "1"))
+    await teams.change(source("1", "1", WATCHED, REGION), 20)
+    await teams.change(source("1", two_teams.BROKEN, WATCHED, REGION), 30, application="signs", replace=True)
+    assert (teams.versions("shop", 2), teams.versions("signs")) == ("us us", "1 1")
+    (watched,) = teams.ctx.state.latest_rollout.owed
+    assert (watched.applications, watched.state, watched.owing) == (
+        ("shop", "signs"),
+        "running",
+        two_teams.SERVERS,
+    )
+    await teams.run(620)
+    assert teams.ctx.state.latest_rollout.owed == ()
