@@ -83,7 +83,7 @@ def _for_undos(
     ctx: context.RequestContext, state: mic_state.State
 ) -> Iterator[tuple[_Need, tuple[int, ...]]]:
     """Yield the undos that servers owe before later changes, each with the staged revision that it withdraws, if any. A
-    server starts the undo alone if the deadline of a confirmation passes, or if a freeze delays the later changes.
+    server starts the undo alone if the deadline of a confirmation passes, or if a freeze or a window delays the later changes.
     """
     changes = pending.changes_of(ctx, state)
     undoing = set[str]().union(

@@ -306,7 +306,7 @@ def _restart_of(
             if one.application == application and restarts.applies_to_switch(one, running, wanted)
         ]
         named = [one.revision for one in effective.earlier_revisions(own, entry.site)]
-        fix = restarts.return_during_freeze(own, changes, entry.site)
+        fix = restarts.return_before_delay(own, changes, entry.site)
         fix = fix or (postponed_fix(ctx, server, own, changes) if named else 0)
         fix = fix if fix in named else 0
         if fix and (facts.links or (facts.ack and restarts.awaited_revision(facts.ack) == fix)):

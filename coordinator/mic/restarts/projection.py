@@ -376,16 +376,20 @@ class RestartPredictor:
         """Yield a server's restarts. An urgent fix that the server owes does not wait for a later window or stage."""
         found = list(self._switches(server))
         delayed = [one for one in found if one.timing.when == forecast.FREEZE]
-        if not (fix := self._undo_before_freeze(server) if delayed else 0):
+        if not (fix := self._owed_undo(server) if delayed else 0):
             delayed = [one for one in found if one.timing.delays_fix]
             fix = self._owed_fix(server) if delayed else 0
+            if delayed and restarts.window_delays_return(
+                self._after.changes(server, self._after.revision(server))
+            ):
+                fix = self._owed_undo(server)
         carrying = [one for one in found if fix in one.waiting_revisions]
         if carrying and all(one in delayed for one in carrying):
             yield from self._start_of_fix(server, fix, carrying[0])
         for one in found:
             yield self._without_fix(one, fix) if one in carrying and one in delayed else one
 
-    def _undo_before_freeze(self, server: Server) -> int:
+    def _owed_undo(self, server: Server) -> int:
         changes = self._after.changes(server, self._after.revision(server))
         if server.site in self._sites_without_fix or not restarts.undo_prefix_length(changes):
             return 0

@@ -150,14 +150,24 @@ def undo_revision(changes: Sequence[objects.PendingChange]) -> int:
     return changes[count - 1].revision if count and not changes[count - 1].withdrawn else 0
 
 
-def return_during_freeze(
+def window_delays_return(changes: Sequence[objects.PendingChange]) -> bool:
+    """Return whether a canary would keep a withdrawn revision until the window of its later `changes`. If an urgent change
+    is among them, the canary leaves the revision with that change instead.
+    """
+    count, owed = urgent_prefix_length(changes), combine_conditions(one.conditions for one in changes)
+    return bool(count and changes[count - 1].withdrawn and owed and owed.period)
+
+
+def return_before_delay(
     target: objects.Target, changes: Sequence[objects.PendingChange], site: names.SiteName
 ) -> int:
-    """If a canary must leave a withdrawn revision while a freeze delays its later `changes`, return the revision that
-    it starts first. Otherwise, return 0.
+    """If a canary must leave a withdrawn revision while a freeze or a window delays its later `changes`, return the
+    revision that it starts first. Otherwise, return 0.
     """
     count, restart_policy = undo_prefix_length(changes), target.restart_policy
-    if not (count and restart_policy and frozen_until(restart_policy, objects.RestartConditions(), site)):
+    if not (count and restart_policy):
+        return 0
+    if not (frozen_until(restart_policy, objects.RestartConditions(), site) or window_delays_return(changes)):
         return 0
     named = (one for one in target.earlier_revisions if site in one.sites)
     return next((one.pointer.revision for one in named if changes[count - 1].revision in one.withdrawn), 0)

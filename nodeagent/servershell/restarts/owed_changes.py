@@ -90,7 +90,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         )
         if (previous := self.timer.overdue_return(self.runs)) and restarts.undo_prefix_length(changes):
             return restarts.undo_revision(changes) or previous
-        if previous := restarts.return_during_freeze(self.target, changes, own.site):
+        if previous := restarts.return_before_delay(self.target, changes, own.site):
             return previous
         fix = restarts.postponed_fix(
             changes,
