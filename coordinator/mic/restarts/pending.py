@@ -8,6 +8,7 @@ Invariants:
   while a site stays offline.
 """
 
+import functools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
@@ -389,6 +390,44 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
         for owed in changes
     )
     return tuple(owed for owed in remaining if owed.servers)
+
+
+def carry_over(ctx: context.RequestContext, changes: Sequence[PendingChange]) -> tuple[PendingChange, ...]:
+    """Return the entries that outlast an activation. They are those of `drop_started`, except that a canary stays in an
+    entry with a window: its staged revision may have withdrawn that change, which the canary then has never started.
+    """
+    state, known = ctx.root.state, {entry.name: server for server, entry in ctx.convergence.targets.items()}
+    is_staged = functools.cache(functools.partial(was_only_staged, state))
+    result = []
+    for owed in changes:
+        change = owed.change
+        canaries = frozenset(
+            server
+            for server in (owed.servers & known.keys() if change.conditions.period else ())
+            if (runs := running_revision(ctx, known[server], change.application)) > change.revision
+            and is_staged(runs)
+        )
+        if servers := canaries.union(*(one.servers for one in drop_started(ctx, (owed,)))):
+            result.append(PendingChange(change, servers))
+    return tuple(result)
+
+
+def drop_ended_waits(ctx: context.RequestContext, state: mic_state.State) -> tuple[PendingChange, ...]:
+    """Return the pending changes of `state` without the servers that have started an active change in its window. Call
+    this function before servers become canaries, because their revision then no longer shows what they have started.
+    """
+    result: list[PendingChange] = []
+    for owed in changes_of(ctx, state):
+        is_wait = owed.change.conditions.period and owed.change.revision <= state.version.revision
+        result += carry_over(ctx, (owed,)) if is_wait else (owed,)
+    return tuple(result)
+
+
+def was_only_staged(state: mic_state.State, revision: int) -> bool:
+    """Return whether a stored revision has never been active, so that no later revision is based on it."""
+    if (record := state.records.get(revision)) is None or revision == state.version.revision:
+        return False
+    return not any(one.revision > revision and one.parent == record.digest for one in state.records.values())
 
 
 def compact_changes(changes: Sequence[PendingChange]) -> tuple[PendingChange, ...]:

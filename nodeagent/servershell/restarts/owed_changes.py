@@ -37,10 +37,10 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             returned = (one for one in self._returns(server) if one.waiting.revision == runs.revision)
             if (entry := next(returned, None)) is not None:
                 return entry.waiting.conditions
-        if self.roles_from and wanted < runs and restart_policy is not None:
+        if self.roles_from and wanted.generation == runs.generation and restart_policy is not None:
             # The revision that is taken back may have withdrawn a change for which the server was waiting.
             owed = restarts.conditions(restart_policy, servers, server, self.roles_from, wanted.revision)
-            if owed is not None:
+            if owed is not None and (wanted < runs or owed.period):
                 return owed
         if unconfirmed is not None and self.timer.expired and wanted < runs:
             return None if self.timer.restarted else restarts.overdue_conditions(unconfirmed)

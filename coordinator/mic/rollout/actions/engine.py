@@ -81,6 +81,8 @@ def release(txn: transaction.Transaction, record: Record, early: objects.EarlySe
     record, confirm_s = _start_confirmation(txn.ctx, record)
     early = msgspec.structs.replace(early, keep=record.policy.keep, keep_per=record.policy.keep_per)
     txn.sign_new_target(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
+    if (changes := pending.drop_ended_waits(txn.ctx, txn.state)) != pending.changes_of(txn.ctx, txn.state):
+        txn.change_restart_policy(pending=pending.encode_changes(changes, txn.state.document))
     noted, policy = _record_offline_servers(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
     if offline and policy.keep and not policy.window:  # the coordinator cannot release these one by one

@@ -130,7 +130,7 @@ def _changes_after_activation(
     )
     # The entries after a staged rollout are urgent changes that passed it.
     split = next(in_flight, len(listed))
-    earlier = pending.compact_changes(pending.drop_started(ctx, listed[:split]))
+    earlier = pending.compact_changes(pending.carry_over(ctx, listed[:split]))
     later = pending.drop_started(
         ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
     )

@@ -15,7 +15,7 @@ from coordinator.mic.migration import admin_endpoints as admin_access
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, server_lists
-from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue
+from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue, withdrawn_changes
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import holds, rollout_record
@@ -458,12 +458,14 @@ async def _wait_for_former_canaries(
     if is_late or not (record.policy.window and needs_server_checks(ctx, record)):
         return None
     withdrawn = [owed for owed in pending.changes_of(ctx, ctx.state) if owed.change.withdrawn]
+    idle = await withdrawn_changes.idle_canaries(ctx) if withdrawn else {}
     canaries = sorted(
         {
             server.name
             for owed in withdrawn
             for server in observed.servers.values()
             if server.name in owed.servers
+            and server.id not in idle
             and ctx.convergence.facts[server.id].links
             and pending.running_revision(ctx, server.id, owed.change.application) == owed.change.revision
         }

@@ -45,6 +45,28 @@ async def undone_conditions(
     return result
 
 
+async def idle_canaries(ctx: context.RequestContext) -> dict[names.ServerId, int]:
+    """Return the canaries whose staged revision has withdrawn the changes for which they were waiting, each with the
+    revision whose roles it still runs. Such a server waits for the window again when it leaves the staged revision.
+    """
+    first: dict[names.ServerName, int] = {}
+    for entry in pending.changes_of(ctx, ctx.state):
+        for name in entry.servers if entry.change.conditions.period else ():
+            first[name] = min(first.get(name, entry.change.revision), entry.change.revision)
+    result, documents = {}, dict[int, expansion.Expanded | None]()
+    for server, target in ctx.convergence.targets.items() if first else ():
+        runs, awaited = pending.running_revision(ctx, server), first.get(target.name, 0)
+        if not (awaited in ctx.state.records and awaited < runs and pending.was_only_staged(ctx.state, runs)):
+            continue
+        origin = history.previous_revision(ctx, awaited)
+        for revision in {origin, runs} - documents.keys():
+            documents[revision] = await _expanded_revision(ctx, revision)
+        old, new = documents[origin], documents[runs]
+        if old and new and _own_nodes(ctx, old, target.name) == _own_nodes(ctx, new, target.name):
+            result[server] = origin
+    return result
+
+
 async def servers_running_document(
     ctx: context.RequestContext, wanted: expansion.Expanded, servers: Collection[names.ServerName]
 ) -> set[names.ServerName]:

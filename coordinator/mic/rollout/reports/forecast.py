@@ -5,7 +5,7 @@ This module gathers the inputs and groups the result. `restarts.projection` deci
 """
 
 import shlex
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -19,7 +19,7 @@ from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import handovers, pending, projection, turn_taking, urgent_fixes
 from coordinator.mic.rollout.actions import engine, transaction
-from coordinator.mic.rollout.planning import conditions
+from coordinator.mic.rollout.planning import conditions, withdrawn_changes
 from coordinator.mic.rollout.reports import forecast_notes
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
@@ -149,7 +149,7 @@ async def _restarts(
     proposal: request.Proposal | None,
     revisions: projection.Revisions,
 ) -> list[projection.Restart]:
-    before, servers = ctx.state, list(_servers(ctx))
+    before, servers = ctx.state, list(_servers(ctx, await withdrawn_changes.idle_canaries(ctx)))
     await _load(ctx, after, servers, proposal, revisions)
     servers = [msgspec.structs.replace(one, running_document=revisions.document(one.runs)) for one in servers]
     revisions = revisions.of_application("".join(ctx.applications), after.document)
@@ -205,7 +205,8 @@ def _target(state: mic_state.State) -> objects.Target:
     return state.content.target.content
 
 
-def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
+def _servers(ctx: context.RequestContext, idle: Mapping[names.ServerId, int]) -> Iterator[projection.Server]:
+    """Yield the enrolled servers. `idle` is the result of `withdrawn_changes.idle_canaries`."""
     view, stored = ctx.convergence, {record.digest for record in ctx.state.records.values()}
     for server, entry in view.targets.items():
         facts, since = view.facts[server], pending.running_revision(ctx, server)
@@ -217,7 +218,7 @@ def _servers(ctx: context.RequestContext) -> Iterator[projection.Server]:
                 entry.site,
                 bool(facts.links),
                 since if since in ctx.state.records else _probable_revision(ctx, server),
-                since,
+                idle.get(server, since),
                 view.is_waiting_for_window(server),
                 messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
                 () if report is None else tuple(one.role for one in report.roles if one.serves),

@@ -156,7 +156,7 @@ def _all_pending_changes(ctx: context.RequestContext, after: mic_state.State) ->
     names = [name for name in tracks.application_names(root.state) if name not in ctx.applications]
     others = tuple(_changes_per_application(pending.changes_of(root, root.state), names))
     if after.version != root.state.version:
-        others = pending.drop_started(root, others)
+        others = pending.carry_over(root, others)
         others = pending.inline_removed_windows(root, others, root.state.document, after.document)
     own = _changes_per_application(pending.changes_of(ctx, after), sorted(ctx.applications))
     return sorted((*others, *own), key=lambda owed: owed.change.application)
