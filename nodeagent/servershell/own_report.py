@@ -53,6 +53,7 @@ class PeerInfoProvider:
             self._running_pins(nodes, revision.content.version),
             revision.desired_pins(own),
             has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
+            is_behind=revision.lacks_prepared(own),
             reason=revision.waiting_revision[1],
             is_active={
                 ack.role: not ack.program.is_standby for ack in acks if ack.program and ack.role in instances

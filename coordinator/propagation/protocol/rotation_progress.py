@@ -20,7 +20,9 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     has_failed: bool = False
     """Whether a role has failed with the revision that the server runs."""
     is_behind: bool = False
-    """Whether the server has an older target than the requesting server. That server sets the field."""
+    """Whether the server has yet to receive the document of its revision. The requesting server also sets the field if
+    its own target is newer.
+    """
     reason: str = ""
     """Why the wanted revision has not started (`restarts.Reason`), or an empty string."""
     lacks: str = ""

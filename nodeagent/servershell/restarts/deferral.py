@@ -23,6 +23,9 @@ READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
 TURN_S = 60.0  # how long a turn is assumed to take if nobody can confirm that it has ended
 QUICK_TURN_S = 3.0  # the head start of each turn, so that the servers ask for their permits in order
+QUEUE_S = (
+    3.0  # for the coordinator to queue a server, which it does not do while the server waits for a partner
+)
 PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused permit to another server
 VERIFY_S = 15.0  # between checks whether a denied permit waits for a server that has moved to another relay
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
@@ -79,6 +82,8 @@ class PendingRestart:
         self._open_until = -math.inf
         self._turns_began: float | None = None
         self._due_by = math.inf
+        self._queued_until = -math.inf
+        """Until when the server counts as queued, because the coordinator has yet to check its restart."""
         self._postponement = postponement.Postponement()
         self._partners = rotation.Partners()
         self._questions = self._requests = 0
@@ -113,6 +118,7 @@ class PendingRestart:
             self._due_by = math.inf
         if wanted is None or self.schedule is None or wanted.revision != self.schedule.revision:
             self._open_until, self._is_late = -math.inf, False
+            self._partners.restart_wait()
         if wanted is None:
             self._postponement = postponement.Postponement()
             self._partners.set_rotation(None)
@@ -236,9 +242,12 @@ class PendingRestart:
             or now < max(self._open_until, self._turn_at(TURN_S) + GRACE_S),
             lacks=waiting.lacks,
             is_halted=waiting.is_held and not waiting.is_queued,
-            is_queued=waiting.is_queued
+            is_queued=(waiting.is_queued or now < self._queued_until)
             and not (partners.is_rotation_impaired or self._are_down(waiting.repairs)),
-            ahead="" if self._has_turn(waiting, now) else "the replicas that restart earlier",
+            # Unlike the wait for a partner, a poll does not pass the turn on to another server.
+            ahead=partners.pending_poll
+            if self._has_turn(waiting, now)
+            else "the replicas that restart earlier",
             busy=self._postponement.status_note,
             partner=partners.wait_reason(now) if have_agreed else "",
             is_following=partners.any_uses_new_secret,
@@ -256,6 +265,7 @@ class PendingRestart:
             and not self._partners.wait_reason(now)
         ):
             self._postponement.reset_responses()  # the programs may have agreed long ago
+            self._queued_until = now + QUEUE_S if waiting.relies_on_queue else -math.inf
         have_agreed = self._postponement.is_over(
             waiting.checks, {*self._failed, *self._partners.roles_with_rejected_secret}
         )
@@ -263,6 +273,10 @@ class PendingRestart:
         verdict = restart_gate.may_restart(_restart_without_keep(waiting), situation)
         if isinstance(verdict, restart_gate.Wait):
             self.state, self.wait = _STATES[verdict.reason], verdict
+            if verdict.reason is _Reason.SECRET:
+                self._partners.record_wait(now)
+            elif self.state is State.CLOSED or verdict.reason is _Reason.ROLLOUT:
+                self._partners.restart_wait()
         elif situation.is_past_deadline:
             self.state = State.DUE
         else:

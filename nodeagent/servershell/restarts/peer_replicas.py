@@ -204,7 +204,9 @@ async def fetch_progress(
 ) -> dict[names.ServerName, rotation.Progress]:
     """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
     return {
-        name: msgspec.structs.replace(report.progress, is_behind=report.target < own)
+        name: msgspec.structs.replace(
+            report.progress, is_behind=report.progress.is_behind or report.target < own
+        )
         for name, report in (await fetch_peer_states(env, addresses, application)).items()
         if report.progress is not None
     }

@@ -62,6 +62,8 @@ class Schedule(msgspec.Struct, frozen=True):
     """Whether another server can move to a different relay, during or because of this change."""
     call_partners: Mapping[names.ServerName, str] = {}
     """The addresses of the servers whose switch to a new address or port ends the wait for the window; see `calls`."""
+    relies_on_queue: bool = False
+    """Whether `keep` depends on replicas at other sites, so that the coordinator may have to queue the rotation."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -153,7 +155,11 @@ def schedule(
         rotation=rotation,
         call_partners=call_partners or {},
     )
-    return _with_turn_and_permit(planned, window, owed, switch, is_cut_off=is_cut_off) if keep else planned
+    if not keep:
+        return planned
+    planned = _with_turn_and_permit(planned, window, owed, switch, is_cut_off=is_cut_off)
+    is_local = owed.keep_per == replica_sets.SITE or (planned.permit and owed.keep_per != replica_sets.SYSTEM)
+    return msgspec.structs.replace(planned, relies_on_queue=bool(rotation) and not (is_local or is_cut_off))
 
 
 def _with_turn_and_permit(

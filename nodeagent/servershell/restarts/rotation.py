@@ -4,7 +4,7 @@ A server whose waiting revision rotates such a secret asks the other users, its 
 coordinator is not involved, so these rules also hold at a site that is offline:
 
 - The first server switches only when every partner that responds can follow: the partner has its downloads, and its
-  programs do not postpone the restart.
+  programs do not postpone the restart. Only responses count that the server has requested since it may start the revision.
 - The server of a provider, such as the database, switches before the servers of its clients.
 - As soon as one partner uses the new version, the others follow, whatever their window, freeze or rollout says. They
   still restart one at a time.
@@ -147,6 +147,10 @@ class Partners:
         self._reports: Mapping[names.ServerName, Progress] | None = None
         self._polled_at = -math.inf
         """When the last responses arrived. It is infinite during a request."""
+        self._is_request_current = self._are_reports_current = False
+        """Whether the last request was sent, and whether its responses have arrived, since `restart_wait`."""
+        self._waiting_since = math.inf
+        """Since when this server has been waiting for nothing but its partners."""
         self._held_since: dict[names.ServerName, float] = {}
 
     def set_rotation(
@@ -157,13 +161,25 @@ class Partners:
             self._call_partners = call_partners or {}
             self._rotation, self._reports, self._held_since = rotation, None, {}
             self._polled_at = self._polled_at if self._polled_at == math.inf else -math.inf
+            self.restart_wait()
+
+    def restart_wait(self) -> None:
+        """Note that this server may not start its revision yet, or has another one. The reports so far do not show
+        whether the partners can follow later, and the time so far does not count towards `PATIENCE_S`.
+        """
+        self._is_request_current = self._are_reports_current = False
+        self._waiting_since = math.inf
+
+    def record_wait(self, now: float) -> None:
+        """Note that this server waits for nothing but its partners."""
+        self._waiting_since = min(self._waiting_since, now)
 
     def addresses_due_for_poll(self, now: float, *, is_closed: bool) -> Mapping[names.ServerName, str]:
         """If it is time to ask the partners, return their addresses."""
         interval_s = CLOSED_POLL_S if is_closed or self._rotation is None else OPEN_POLL_S
         if not (self._rotation or self._call_partners) or now < self._polled_at + interval_s:
             return {}
-        self._polled_at = math.inf
+        self._polled_at, self._is_request_current = math.inf, True
         return {**self._call_partners, **(self._rotation.partners if self._rotation else {})}
 
     @property
@@ -175,6 +191,7 @@ class Partners:
     def record_reports(self, reports: Mapping[names.ServerName, Progress], now: float) -> None:
         """Record the responses of the partners."""
         self._reports, self._polled_at = reports, now
+        self._are_reports_current = self._is_request_current
         self._held_since = {
             name: self._held_since.get(name, now)
             for name, report in reports.items()
@@ -262,12 +279,17 @@ class Partners:
             one for one, is_active in modes.items() if is_active or (is_active is None and one[0] not in idle)
         ]
 
+    @property
+    def pending_poll(self) -> str:
+        """Describe the request whose responses this server needs before it switches first, or return an empty string."""
+        if self._rotation is None or self._are_reports_current:
+            return ""
+        return f"asking the other users of the secret {self._rotation.secrets[0].name}"
+
     def wait_reason(self, now: float) -> str:
         """Describe the partner for which this server must wait, or return an empty string."""
-        if self._rotation is None or self.any_uses_new_secret:
+        if self._rotation is None or self._reports is None or self.any_uses_new_secret:
             return ""
-        if self._reports is None:
-            return f"asking the other users of the secret {self._rotation.secrets[0].name}"
         return next(self._obstacles(self._rotation, self._reports, now), "")[: limits.DETAIL_CHARACTERS // 2]
 
     def _obstacles(
@@ -277,10 +299,12 @@ class Partners:
             providers = () if rotation.is_provider else {name for name, _ in secret.providers}
             for name in dict.fromkeys(name for name, _ in secret.users if name in reports):
                 report, partner = reports[name], f"{name}, which shares the secret {secret.name},"
-                is_expected = now < self._held_since.get(name, math.inf) + PATIENCE_S
-                if secret.pin not in report.wanted:
-                    if report.is_behind and is_expected:
-                        yield f"{partner} has not received the revision"
+                held_since = max(self._held_since.get(name, math.inf), self._waiting_since)
+                is_expected = now < held_since + PATIENCE_S
+                if report.is_behind and is_expected:
+                    yield f"{partner} has not received the revision"
+                elif secret.pin not in report.wanted:
+                    continue
                 elif report.lacks:
                     yield f"{partner} is downloading {report.lacks}"
                 elif report.may_be_busy and is_expected:

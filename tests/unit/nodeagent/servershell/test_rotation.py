@@ -41,10 +41,14 @@ def waiting(server, report, wall, **changes):
     shared, machine = rotation.for_switch(document(OLD), document(NEW), server), deferral.PendingRestart()
     machine.set_schedule(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared, **changes), 0.0)
     machine.check_conditions(wall, 0.0)
-    machine.on_partner_reports(
-        dict.fromkeys(machine.partners_due_for_poll(0.0), report) if report else {}, 0.0
-    )
+    poll(machine, report, 0.0)
     return machine
+
+
+def poll(machine, report, now):
+    partners = machine.partners_due_for_poll(now)
+    assert partners
+    machine.on_partner_reports(dict.fromkeys(partners, report) if report else {}, now)
 
 
 def test_only_a_secret_that_several_servers_of_a_site_use_binds_them():
@@ -91,7 +95,45 @@ def test_a_client_does_not_wait_long_for_a_database_that_waits_for_the_client():
     assert machine.is_due
 
 
-@pytest.mark.parametrize("obstacle", [{"lacks": "the secret db/a"}, {"may_be_busy": True}])
+@pytest.mark.parametrize(
+    ("delay", "wall", "reason"),
+    [
+        ({}, NOON, "window"),
+        ({"is_held": True}, NIGHT, "rollout"),
+        ({"frozen_until": NIGHT + 1}, NIGHT, "freeze"),
+        ({"lacks": "the secret db/a"}, NIGHT, "window"),
+    ],
+)
+def test_a_client_that_was_delayed_itself_still_lets_its_database_go_first(delay, wall, reason):
+    report, later = replace(WAITING, reason=reason), 10 * rotation.PATIENCE_S
+    machine = waiting("a2", report, wall, **delay)
+    machine.set_schedule(replace(machine.schedule, is_held=False, lacks=""), later)
+    machine.check_conditions(NIGHT + 2, later)
+    poll(machine, report, later)
+    assert machine.wait.reason is restarts.Reason.SECRET
+    machine.check_conditions(NIGHT + 2, later + rotation.PATIENCE_S)
+    assert machine.is_due
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_the_database_asks_its_clients_again_about_a_newer_revision(is_in_flight):
+    client = rotation.Progress({"shopa2": (OLD,)}, (NEW,), reason="window")
+    machine = waiting("a1", client, NOON)
+    assert not is_in_flight or machine.partners_due_for_poll(10.0)
+    machine.set_schedule(replace(machine.schedule, revision=6, period=""), 10.0)
+    machine.check_conditions(NOON, 10.0)
+    if is_in_flight:
+        machine.on_partner_reports({"a2": client}, 10.0)
+    assert machine.wait.reason is restarts.Reason.TURN
+    poll(machine, replace(client, reason="download", lacks="the artifact shop"), 11.0)
+    assert machine.wait.reason is restarts.Reason.SECRET
+    poll(machine, replace(client, reason="secret"), 12.0)
+    assert machine.is_due
+
+
+@pytest.mark.parametrize(
+    "obstacle", [{"lacks": "the secret db/a"}, {"may_be_busy": True}, {"is_behind": True}]
+)
 def test_the_database_waits_until_its_clients_can_follow(obstacle):
     client = rotation.Progress({"shopa2": (OLD,)}, (NEW,), reason="turn")
     assert waiting("a1", client, NIGHT).is_due
@@ -105,6 +147,14 @@ def test_a_client_that_may_start_opens_the_window_of_its_database():
         rotation.Progress(wanted=(NEW,))
     )
     assert waiting("a1", report, NOON).is_due
+
+
+def test_a_follower_lets_the_coordinator_queue_it_if_keep_depends_on_other_sites():
+    machine = waiting("a2", WAITING, NIGHT, relies_on_queue=True)
+    poll(machine, SWITCHED, 1.0)
+    assert machine.wait.reason is restarts.Reason.KEEP
+    machine.check_conditions(NIGHT, 1.0 + deferral.QUEUE_S)
+    assert machine.is_due
 
 
 @pytest.mark.parametrize(("has_failed", "protected"), [(False, 1), (True, 0)])
