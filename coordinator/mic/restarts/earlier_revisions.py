@@ -4,9 +4,11 @@ The coordinator only makes these revisions available. Each server agent decides 
 (`servershell.restarts.earlier_revisions`), so the choice also works while the site is offline.
 """
 
-from collections.abc import Iterator, Mapping
+import itertools
+from collections.abc import Iterable, Iterator, Mapping
 
 from coordinator import names
+from coordinator.config import secret_references
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending, restart_status, urgent_fixes
@@ -22,7 +24,11 @@ def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objec
     canaries_run: dict[int, set[int]] = {}
     withdrawn: dict[int, set[int]] = {}
     for view, own in _applications_with_fixes_or_rotations(ctx, state):
-        found = {*_for_fixes(view, own), *_for_missed_rotations(view, own)}
+        found = {
+            *_for_fixes(view, own),
+            *_for_missed_rotations(view, own),
+            *_for_started_rotations(view, own),
+        }
         needs.update(found)
         for (revision, site), staged in _for_undos(view, own):
             needs.add((revision, site))
@@ -125,6 +131,38 @@ def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -
             and not history.was_never_active(ctx, newest)
         ):
             yield newest, site
+
+
+def _for_started_rotations(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
+    """Yield the rotations that a connected server owes before a later change, if another server of its site shares a
+    secret with it and has made the rotation. The server then need not wait for the downloads of the later change.
+    """
+    changes = pending.changes_of(ctx, state)
+    # An urgent change or an undo may remove a fault of the revisions before it, so no server may start those.
+    undoing = (one for one in changes if one.change.conditions.kind in {restarts.URGENT, restarts.REVERT})
+    oldest = max((one.change.revision for one in undoing), default=0)
+    owed = [
+        one
+        for one in changes
+        if one.change.conditions.rotates
+        and oldest <= one.change.revision < state.version.revision
+        and not history.was_never_active(ctx, one.change.revision)
+    ]
+    running: dict[names.SiteName, dict[names.ServerName, int]] = {}
+    for server, entry in ctx.convergence.targets.items() if owed else ():
+        if ctx.convergence.facts[server].links:
+            running.setdefault(entry.site, {})[entry.name] = pending.running_revision(ctx, server)
+    for one, (site, revisions) in itertools.product(owed, running.items()):
+        ahead = {name for name, runs in revisions.items() if runs >= one.change.revision}
+        behind = one.servers.intersection(revisions) - ahead
+        if ahead and behind and _secrets_of(state, ahead) & _secrets_of(state, behind):
+            yield one.change.revision, site
+
+
+def _secrets_of(
+    state: mic_state.State, servers: Iterable[names.ServerName]
+) -> set[secret_references.Reference]:
+    return {one for server in servers for one in secret_references.of_server(state.expanded, server)}
 
 
 def _for_returns(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:

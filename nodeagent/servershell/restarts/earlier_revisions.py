@@ -4,16 +4,18 @@ While the newest revision waits for its window, a server runs an earlier one in 
 
 - It leaves an unconfirmed revision, and returns to the revision on which it was waiting for a release.
 - It owes an urgent fix or an undo.
-- It has missed the rotation of a secret that its site already uses.
+- It has missed the rotation of a secret that its site already uses, and the newest revision rotates the secret again
+  or is still being downloaded.
 
 In the last two cases, a canary runs the staged revision that has the same change, so that it keeps its release.
 The choice needs neither the coordinator nor a connection.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from coordinator import names
 from coordinator.config import expansion, secret_references
+from coordinator.propagation import needs
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell.restarts import owed_changes, rotation
 
@@ -23,7 +25,9 @@ Excerpts = Callable[[names.Digest], expansion.Expanded | None]
 class EarlierRevisionChoice:
     """Chooses an earlier revision for one application."""
 
-    def __init__(self) -> None:
+    def __init__(self, available_items: Callable[[expansion.Expanded], Container[str]]) -> None:
+        """`available_items` returns the artifacts and secrets for which a switch to a document need not wait."""
+        self._available_items = available_items
         self.has_older_workers = False
         """Whether a worker process is too old to find an earlier revision in the target, so that none may be chosen."""
         self._reports: Mapping[names.ServerName, rotation.Progress] = {}
@@ -69,7 +73,12 @@ class EarlierRevisionChoice:
         later_pins = {one.pin for one in secret_references.of_server(newest, own.name)}
         for pointer in sorted(between, key=lambda one: one.revision, reverse=True):
             document = excerpt(pointer.digest)
-            missed = None if document is None else rotation.for_switch(current, document, own.name)
-            if missed is not None and rotation.is_version_in_use(missed, self._reports, later_pins):
+            if document is None or (missed := rotation.for_switch(current, document, own.name)) is None:
+                continue
+            is_sooner = self._lacks_items(newest, own) and not self._lacks_items(document, own)
+            if rotation.is_version_in_use(missed, self._reports, () if is_sooner else later_pins):
                 return by_number.get(switch.with_staged_release(pointer.revision))
         return None
+
+    def _lacks_items(self, document: expansion.Expanded, own: objects.Admission) -> bool:
+        return any(needs.items(document, own.name).describe_missing(self._available_items(document)))

@@ -121,6 +121,18 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
                     return one.pointer.revision
         return revision
 
+    def interrupts_rotation(self, server: names.ServerName) -> bool:
+        """Return whether the running revision is a rotation that the target still lists as pending for a server."""
+        restart_policy = self.target.restart_policy
+        rotations = [
+            one
+            for one in (restart_policy and restart_policy.pending) or ()
+            if one.conditions.rotates and not one.withdrawn and one.revision == self.runs.revision
+        ]
+        if not rotations or self.desired <= self.runs:
+            return False
+        return bool(restarts.changes_of_server(rotations, site_reader.server_names(self.active_body), server))
+
     def conditions_of_partners(self, shared: rotation.Rotation | None) -> objects.RestartConditions | None:
         """Return the conditions of a rotation, for a server that has joined its site since the rotation was applied."""
         of_partners = map(self.conditions, () if shared is None else shared.partners)

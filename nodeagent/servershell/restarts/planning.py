@@ -81,6 +81,8 @@ class Switch(msgspec.Struct, frozen=True):
     """The application whose roles the documents show, or an empty string if they show all roles."""
     is_server_in_use: bool = False
     """Whether the server runs any role, in which case an application's first role waits too."""
+    interrupts_rotation: bool = False
+    """Whether the programs may still be taking a new secret. A program that waits for a download would keep the old one."""
 
     def document_for_counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
@@ -135,7 +137,7 @@ def schedule(
     changing = replica_sets.changing_roles(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
     is_queued = bool(keep) and window.is_queued(own.server_id) and not is_cut_off
-    needs_stock = stock is not None and bool(owed.period or keep or owed.rotates) and not owed.overdue
+    needs_stock = (owed.period or keep or owed.rotates or switch.interrupts_rotation) and not owed.overdue
     planned = Schedule(
         pointer.revision,
         owed.period,

@@ -94,7 +94,7 @@ class RevisionTracker:
         self._kept: effective.KeptRevision | None = None
         self._is_upgrade_staged = False
         self.keep = owed_changes.KeepOfSwitch()
-        self.earlier = earlier_revisions.EarlierRevisionChoice()
+        self.earlier = earlier_revisions.EarlierRevisionChoice(self._available_items)
         self.roles_from = 0
         """See `Kept.roles_from`."""
         self.is_guess = False
@@ -566,7 +566,9 @@ class RevisionTracker:
         pointer = objects.RevisionPointer(wanted.version.revision, wanted.digest)
         restart_policy = move.target.restart_policy or objects.RestartPolicy("")
         read_whole = functools.partial(self._read_whole, wanted.digest, new_body, own, restart_policy)
-        switch = planning.Switch(own, pointer, old, new, read_whole)
+        switch = planning.Switch(
+            own, pointer, old, new, read_whole, interrupts_rotation=move.interrupts_rotation(own.name)
+        )
         if self.documents.has_several_applications:
             is_in_use = self.documents.has_nodes(self.content.digest, own)
             switch = msgspec.structs.replace(switch, application=self.application, is_server_in_use=is_in_use)
