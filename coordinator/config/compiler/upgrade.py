@@ -28,14 +28,14 @@ def to_source(document: model.Document) -> source.SourceDocument:
     expanded = expansion.expand(document, aliased=False, referring=False)
     templates = {
         name: msgspec.structs.replace(
-            template, params=_escape_params(document, template.type, template.params, template.params)
+            template, params=escape_params(document, template.type, template.params, template.params)
         )
         for name, template in document.templates.items()
     }
     roles = {
         name: msgspec.structs.replace(
             role,
-            params=_escape_params(
+            params=escape_params(
                 document, expanded.roles[name].type, expanded.roles[name].params, role.params
             ),
         )
@@ -78,9 +78,10 @@ def _flat_applications(document: Mapping[str, Any]) -> Iterator[tuple[str, dict[
             yield name, result
 
 
-def _escape_params(
+def escape_params(
     document: model.Document, kind: str, merged: parameters.Params, own: parameters.Params
 ) -> parameters.Params:
+    """Return the parameters `own` in the syntax of a source. `merged` also has those that the role inherits."""
     written = dict(parameters.walk(own))
     for keys, _value, filler in parameters.fillable_values(kind, merged) if own else ():
         if keys in written and (escaped := _escape(document, written[keys], filler)) != written[keys]:

@@ -6,7 +6,7 @@ uses `{address:redis1}` therefore gets the current address as a fixed value, and
 """
 
 import operator
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -55,13 +55,8 @@ def follow_renames(merged: model.Document, origins: Sequence[model.Document]) ->
     expanded = expansion.expand(merged, earlier=origins[0])  # reuses the roles that the merge has left alone
     if not (broken := _unresolved_references(merged)):
         return merged
-    name_by_identity = {one.identity: name for name, one in expanded.roles.items() if one.server}
-    new_names: dict[names.RoleName, names.RoleName] = {}
-    for origin in origins:
-        broken -= _unresolved_references(origin)
-        for name, one in expansion.expand(origin).roles.items():
-            if one.server and name_by_identity.get(one.identity, name) != name:
-                new_names[name] = name_by_identity[one.identity]
+    new_names = renamed_roles(merged, origins)
+    broken = broken.difference(*map(_unresolved_references, origins))
     replacements: dict[names.RoleName, dict[str, str]] = {}
     for name, reference in sorted(broken):
         if target := new_names.get(references.role_of(reference)):
@@ -71,6 +66,60 @@ def follow_renames(merged: model.Document, origins: Sequence[model.Document]) ->
         params = expanded.roles[name].params
         roles[name] = _write_params(roles[name], params, references.fill(params, values))
     return msgspec.structs.replace(merged, roles=roles) if replacements else merged
+
+
+def renamed_roles(
+    document: model.Document, origins: Sequence[model.Document]
+) -> dict[names.RoleName, names.RoleName]:
+    """Return the name in `document` of each role that has another name in one of the `origins`."""
+    current = {one.identity: name for name, one in expansion.expand(document).roles.items() if one.server}
+    return {
+        name: current[one.identity]
+        for origin in origins
+        for name, one in expansion.expand(origin).roles.items()
+        if one.server and current.get(one.identity, name) != name
+    }
+
+
+def renamed_by_both(
+    common: model.Document, one: model.Document, other: model.Document
+) -> list[names.RoleName]:
+    """Return the names in `one` of the roles that have another name in each of the three documents, on the same server. A
+    merge would contain such a role twice.
+    """
+    if one.roles.keys() <= common.roles.keys() or other.roles.keys() <= common.roles.keys():
+        return []
+    first, second, third = (
+        {
+            (role.identity, role.server): name
+            for name, role in expansion.expand(document).roles.items()
+            if role.server
+        }
+        for document in (common, one, other)
+    )
+    return sorted(
+        second[key]
+        for key in first.keys() & second.keys() & third.keys()
+        if second[key] not in common.roles
+        and second[key] not in other.roles
+        and third[key] not in common.roles
+        and third[key] not in one.roles
+    )
+
+
+def without_roles(document: model.Document, removed: Collection[names.RoleName]) -> model.Document:
+    """Return a document without some roles and their placements."""
+    if not removed:
+        return document
+    gone = frozenset(removed)
+    structure = {
+        site: {
+            server: tuple(name for name in listed if name not in gone) for server, listed in servers.items()
+        }
+        for site, servers in document.structure.items()
+    }
+    roles = {name: role for name, role in document.roles.items() if name not in gone}
+    return msgspec.structs.replace(document, roles=roles, structure=structure)
 
 
 def _unresolved_references(document: model.Document) -> set[tuple[names.RoleName, str]]:

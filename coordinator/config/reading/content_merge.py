@@ -33,31 +33,45 @@ class _ConflictError(Exception):
     """Both sides have changed the same value."""
 
 
-def merge(common: str, one: str, other: str, candidate: str | None) -> str | None:
+def merge(
+    common: str, one: str, other: str, candidate: str | None, *, other_wins: bool = False
+) -> str | None:
     """Return the file `other` with the edits that `one` has made to `common`. `candidate` is the merge of the texts.
-    It is the result if it has the right content, or if both sides have edited the same list or string.
+    It is the result if it has the right content, or if both sides have edited the same list or string. With
+    `other_wins`, a value that both sides have edited stays as it is in `other`.
     """
-    versions = [_read_documents(text) for text in (common, one, other)]
+    versions = [read_documents(text) for text in (common, one, other)]
     if not all(versions) or len(set(map(len, versions))) > 1:
         return candidate
     try:
         merged = tuple(
-            _merge_value(old, first, second, "") for old, first, second in zip(*versions, strict=True)
+            _merge_value(old, first, second, "", other_wins=other_wins)
+            for old, first, second in zip(*versions, strict=True)
         )
     except _ConflictError:
         return candidate
-    if candidate is not None and _read_documents(candidate) == merged:
+    if candidate is not None and read_documents(candidate) == merged:
         return candidate
     for text in itertools.chain((other, one), _rewritten_texts(other, merged)):
-        if _read_documents(text) == merged:
+        if read_documents(text) == merged:
             commented = lost_comments.restore(text, common, one, other)
-            if _read_documents(commented) == merged:
+            if read_documents(commented) == merged:
                 return commented
     return None
 
 
+def with_content(text: str, content: tuple[dict[str, Any], ...]) -> str | None:
+    """Return a file with other content, in the form of `read_documents`. Return None if it cannot be written."""
+    if read_documents(text) == content:
+        return text
+    expected = read_documents("---\n".join(map(yaml_output.dump, content)))
+    if len(expected) != len(content):
+        return None
+    return next((one for one in _rewritten_texts(text, expected) if read_documents(one) == expected), None)
+
+
 @functools.lru_cache(maxsize=4)  # a change is merged into the active and into the staged file
-def _read_documents(text: str) -> tuple[dict[str, Any], ...]:
+def read_documents(text: str) -> tuple[dict[str, Any], ...]:
     """Return the content of each YAML document of a file, or nothing if the file is unreadable."""
     try:
         parts = section_index.parts((("", text),), needs_marks=True)
@@ -66,7 +80,7 @@ def _read_documents(text: str) -> tuple[dict[str, Any], ...]:
         return ()
 
 
-def _merge_value(old: Any, one: Any, other: Any, path: str) -> Any:  # noqa: ANN401 plain data
+def _merge_value(old: Any, one: Any, other: Any, path: str, *, other_wins: bool) -> Any:  # noqa: ANN401 plain data
     if one in (old, other):
         return other
     if other == old:
@@ -83,6 +97,7 @@ def _merge_value(old: Any, one: Any, other: Any, path: str) -> Any:  # noqa: ANN
                 maps[1].get(key, _MISSING),
                 maps[2].get(key, _MISSING),
                 f"{path}/{key}",
+                other_wins=other_wins,
             )
             for key in maps[2] | maps[1]
         }
@@ -93,6 +108,8 @@ def _merge_value(old: Any, one: Any, other: Any, path: str) -> Any:  # noqa: ANN
         before = [] if old is _MISSING else old
         remaining = [role for role in other if role in one or role not in before]
         return remaining + [role for role in one if role not in other and role not in before]
+    if other_wins:
+        return other
     raise _ConflictError
 
 
@@ -105,7 +122,7 @@ def _rewritten_texts(text: str, merged: Sequence[dict[str, Any]]) -> Iterator[st
             yield msgspec.json.format(msgspec.json.encode(merged[0]), indent=2).decode() + "\n"
     lines, edits = section_index.lines(("", text)), list[_Edit]()
     parts = section_index.parts((("", text),), needs_marks=True)
-    for (_, document, part), old, new in zip(parts, _read_documents(text), merged, strict=True):
+    for (_, document, part), old, new in zip(parts, read_documents(text), merged, strict=True):
         own, offset = document.text.removesuffix("\n").split("\n"), document.lines_before
         found = _edits_of_map(own, part.marks(), len(own), old, new) or ()
         edits += ((start + offset, end + offset, replacement) for start, end, replacement in found)

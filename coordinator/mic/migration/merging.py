@@ -5,7 +5,9 @@ an abort would restore. The change therefore remains in effect whether the migra
 """
 
 import contextlib
+import functools
 
+import anyio.to_thread
 import msgspec
 
 from coordinator import errors
@@ -13,15 +15,22 @@ from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
 from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge, role_references
-from coordinator.config.reading import application_sections, content_merge
-from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, plan, revision_traces, secret_pins
+from coordinator.config.reading import application_sections, content_merge, section_index
+from coordinator.mic.config import (
+    document_source,
+    kept_source,
+    plan,
+    revision_traces,
+    secret_pins,
+)
+from coordinator.mic.migration import derived_source
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, records, rollout_record, rollout_store
 from coordinator.support import wording
 
 _NO_SOURCE_AT_END = "your source files lack the change that the migration is making, so the migration's final revision will have no source files"
 _NO_SOURCE_AFTER_ABORT = "your edit cannot be separated from the lines that the migration changes; if the migration is aborted, the restored revision will have no source files"
+_Version = tuple[kept_source.Texts, model.Document]
 
 
 class OverlapError(errors.ConflictError):
@@ -54,6 +63,7 @@ async def merge_change(
     findings = await plan.run_in_thread_if_large(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
+    await check_renames(ctx, origin, destination, requested.document)
     origins = origin, ctx.state.document, destination, requested.document
     result = await plan.run_in_thread_if_large(requested, _follow_renames, result, origins)
     await check_groups(ctx, result.active, result.goal)
@@ -78,6 +88,16 @@ def _follow_renames(result: merge.MergeResult, origins: tuple[model.Document, ..
     return merge.MergeResult(*(role_references.follow_renames(one, origins) for one in documents))
 
 
+async def check_renames(
+    ctx: context.RequestContext, active: model.Document, goal: model.Document, requested: model.Document
+) -> None:
+    """Raise `OverlapError` if a change and a rollout give the same role different new names."""
+    if roles := await plan.run_in_thread_if_large(
+        ctx.state, role_references.renamed_by_both, active, goal, requested
+    ):
+        raise OverlapError(f"this change gives {wording.listing(roles)} of the rollout another name")
+
+
 async def check_groups(ctx: context.RequestContext, active: model.Document, goal: model.Document) -> None:
     """Raise `OverlapError` if a merged change adds an instance to a standby group that only the rollout forms."""
     if groups := await plan.run_in_thread_if_large(
@@ -97,27 +117,32 @@ async def _merged_source_files(
     """Choose the source files that a migration keeps after another change has been merged into it.
 
     Return three values: the files of the start document, the files of the goal document, and a warning. The warning
-    is empty unless one of the documents loses its source files.
+    is empty unless one of the documents loses its source files, or gets fixed values in them.
     """
     old_origin, old_destination = await kept_source.migration_files(ctx)
-    origin = old_origin if result.base == ends[0] else ()
-    if not await source_matches_document(requested, result.goal):
-        destination = old_destination if result.goal == ends[1] else ()
-        is_lost = kept_source.is_source(requested.texts) and not kept_source.is_source(destination)
-        return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
-    if origin or not kept_source.is_source(old_origin):
-        return origin, requested.texts, ""
-    candidate = await plan.run_in_thread_if_large(
-        requested, merged_files, old_destination, old_origin, requested.texts
-    )
-    with contextlib.suppress(errors.TiercastError):
-        if candidate:
-            ready = await pinning.resolve(
-                ctx, await document_source.prepare_document(ctx, base.Source(files=candidate))
-            )
-            if await source_describes(ctx, ready, result.base):
-                return ready.texts, requested.texts, ""
-    return (), requested.texts, _NO_SOURCE_AFTER_ABORT
+    start, goal = (old_origin, ends[0]), (old_destination, ends[1])
+
+    async def merge_into(
+        document: model.Document, own: _Version, opposite: _Version
+    ) -> document_source.Prepared:
+        merged = await document_source.prepare_generated(ctx, document, own[0] if document == own[1] else ())
+        # A rotation during a step has no files, and edits none.
+        change = requested.texts or opposite[0], requested.document
+        return await with_merged_source(ctx, merged, opposite, own, change)
+
+    if requested.texts and await source_matches_document(requested, result.goal):
+        destination = requested
+    else:
+        destination = await merge_into(result.goal, goal, start)
+    origin = await merge_into(result.base, start, goal)
+    warning = ""
+    if kept_source.is_source(requested.texts) and not kept_source.is_source(destination.texts):
+        warning = _NO_SOURCE_AT_END
+    elif kept_source.is_source(old_origin) and not origin.texts:
+        warning = _NO_SOURCE_AFTER_ABORT
+    elif derived_source.has_fixed_values(origin) or derived_source.has_fixed_values(destination):
+        warning = derived_source.FIXED_VALUES
+    return origin.texts, destination.texts, warning
 
 
 async def source_matches_document(ready: document_source.Prepared, document: model.Document) -> bool:
@@ -143,9 +168,38 @@ async def source_describes(
     return await source_matches_document(ready, document)
 
 
-def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
+async def with_merged_source(
+    ctx: context.RequestContext,
+    merged: document_source.Prepared,
+    *versions: _Version,
+) -> document_source.Prepared:
+    """Give a merged document a source, unless it has one. `versions` holds the source and the document of the common
+    origin, of the earlier change and of the later change. The later change decides on the grants.
+    """
+    (common, earlier, later), origins = zip(*versions, strict=True)
+    if merged.texts or not all(map(kept_source.is_source, (common, earlier, later))):
+        return merged
+    candidates = [
+        await anyio.to_thread.run_sync(functools.partial(merged_files, common, *edits, last_wins=True))
+        for edits in ((earlier, later), (later, earlier))
+    ]
+    files = [derived_source.as_files(one) for one in (*candidates, later, earlier)]
+    files.insert(2, await anyio.to_thread.run_sync(_with_all_sections, files[2], files[0]))
+    return await derived_source.with_source(ctx, merged, files, origins)
+
+
+def _with_all_sections(shared: section_index.Files, other: section_index.Files) -> section_index.Files:
+    """Return the source `shared` with the applications of `other`, or nothing if a file is unreadable."""
+    with contextlib.suppress(errors.UsageError):
+        return application_sections.with_sections(
+            shared, other, application_sections.changed_applications(shared, other)
+        )
+    return ()
+
+
+def merged_files(*versions: kept_source.Texts, last_wins: bool = False) -> tuple[base.File, ...]:
     """Do a three-way merge of source files: `versions` holds the original files and two edited copies. Return nothing
-    if the edits conflict.
+    if the edits conflict, unless `last_wins` lets the second copy decide.
 
     The names of files depend on the working directory of the command. Files are therefore paired by their position in
     sorted order or, if a version has added or removed files, by their path below the folder that they share.
@@ -162,15 +216,17 @@ def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
         if first == original or second in {original, first}:
             text = second if first == original else first
         elif None in {original, first, second} or (
-            (text := _merged_text(common[key], one[key], other[key])) is None
+            (text := _merged_text(common[key], one[key], other[key], last_wins=last_wins)) is None
         ):
-            return ()
+            if not last_wins:
+                return ()
+            text = second
         if text is not None:
             result.append(base.File(file.name, text))
     return tuple(result)
 
 
-def _merged_text(*versions: records.Text) -> str | None:
+def _merged_text(*versions: records.Text, last_wins: bool) -> str | None:
     """Merge the versions of one file. Replacing an application's section turns a JSON file into YAML, so the versions
     that are still JSON get the same form first.
     """
@@ -180,7 +236,7 @@ def _merged_text(*versions: records.Text) -> str | None:
         application_sections.as_yaml(file.name, file.text) if is_mixed and is_json else file.text
         for file, is_json in zip(versions, are_json, strict=True)
     )
-    return content_merge.merge(common, one, other, text_merge.merge(common, one, other))
+    return content_merge.merge(common, one, other, text_merge.merge(common, one, other), other_wins=last_wins)
 
 
 def _by_position(files: kept_source.Texts) -> dict[str, records.Text]:
@@ -227,6 +283,8 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
     result, overlap = await plan.run_in_thread_if_large(
         ctx.state, merge.merge_with_conflicts, previous, destination, origin, ctx.state.document
     )
+    origins = origin, previous, destination, ctx.state.document
+    result = await plan.run_in_thread_if_large(ctx.state, _follow_renames, result, origins)
     if overlap:
         reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"
         record = rollout_record.with_state(record, rollout_record.State.PAUSED, reason)

@@ -387,7 +387,7 @@ async def abort_unconfirmed(ctx: context.RequestContext, proposal: request.Propo
     engine.hurry_servers(txn, affected, strictest, restarts.REVERT)
     state, text = txn.state, f"revision {record.version.revision} is not confirmed, so it is undone first"
     predicted = undo_notes.add_abort_note(
-        ctx, await forecast.predict_for_transaction(txn), record, state, loses_source=txn.loses_source
+        ctx, await forecast.predict_for_transaction(txn), record, state, source_note=txn.source_note
     )
     response = base.Applied(state.version, state.content.digest, state.rollout, False, forecast=predicted)
     return BuiltChange(

@@ -312,7 +312,7 @@ async def _abort(
         return predicted
     await _limit_abort(txn, caller)
     predicted = undo_notes.add_abort_note(
-        ctx, await forecast.predict_for_transaction(txn), record, txn.state, loses_source=txn.loses_source
+        ctx, await forecast.predict_for_transaction(txn), record, txn.state, source_note=txn.source_note
     )
     await (txn.check_team_limits() if dry_run else txn.commit())
     return predicted

@@ -494,7 +494,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         )
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             await undo_plans.check_freezes(ctx, document, change_plan)
-        txn.loses_source = await undo_plans.loses_source(ctx, document, ctx.state.version.revision)
+        txn.source_note = await undo_plans.source_note(ctx, document, ctx.state.version.revision)
         if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
@@ -564,8 +564,8 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
         can_wait = migration_plan.steps and not migration_plan.refusals
         hint = undo_plans.hint_to_wait_for([running, *undo_plans.other_rollouts(ctx)]) if can_wait else ""
         raise request.RuleViolationError(change_plan.refusals, hint)
-    txn.loses_source = await undo_plans.loses_source(ctx, document, ctx.state.version.revision) or (
-        staged is not None and await undo_plans.loses_source(ctx, staged, running.version.revision)
+    txn.source_note = await undo_plans.source_note(ctx, document, ctx.state.version.revision) or (
+        "" if staged is None else await undo_plans.source_note(ctx, staged, running.version.revision)
     )
     txn.record_outcome(record, outcome)
     txn.add_event(record, State.ABORTED, reason)

@@ -19,7 +19,7 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency, track_context, tracks
 from coordinator.mic.restarts import earlier_revisions, pending
-from coordinator.mic.rollout.actions import history_entries, state_writes, undo_notes
+from coordinator.mic.rollout.actions import history_entries, state_writes
 from coordinator.mic.rollout.planning import (
     faults,
     followers,
@@ -85,8 +85,8 @@ class Transaction:
         """The new versions of secrets that the transaction stores."""
         self.reverts_unconfirmed = False
         """Whether the transaction reverts an unconfirmed change automatically; see `returns`."""
-        self.loses_source = False
-        """Whether the transaction undoes a release with a revision that has no source files."""
+        self.source_note = ""
+        """The warning about the source files, if the transaction undoes a release and cannot merge them."""
         self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
@@ -665,8 +665,8 @@ class Transaction:
         unchanged_target = (commands.compare_mod(keys.TARGET, before.target_mod),)
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
-        if self.loses_source:
-            _LOG.warning(undo_notes.NO_SOURCE, revision=after.version.revision)
+        if self.source_note:
+            _LOG.warning(self.source_note, revision=after.version.revision)
         plan.clear_cache(ctx)
         scopes.cache_differences(ctx, self._differences)
         for name, latest in after.tracks.items():

@@ -17,6 +17,10 @@ from coordinator.support import wording
 
 UNDO, SOURCE = "undo", "source"
 MESSAGE_CHARACTERS = 60
+FIXED_VALUES = (
+    "the undo conflicts with a later edit of the source files, so the stored source has fixed values in place of "
+    "some variables; the next apply of your own files replaces them"
+)
 NO_SOURCE = (
     "the undo cannot be written into the source files, so a revision has none; "
     "apply your complete source again, without the undone change"
@@ -29,11 +33,11 @@ def add_abort_note(
     record: Record,
     after: mic_state.State,
     *,
-    loses_source: bool = False,
+    source_note: str = "",
 ) -> forecast.Forecast:
     """Add the notes for an abort that leads to the state `after`."""
-    if loses_source:
-        predicted = _with_note(predicted, NO_SOURCE, SOURCE)
+    if source_note:
+        predicted = _with_note(predicted, source_note, SOURCE)
     if record.migration is not None:
         return predicted
     previous = ctx.state.records.get(record.previous.revision)

@@ -11,7 +11,9 @@ from coordinator.config import expansion
 from coordinator.config.changes import application_changes, transition
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.holds import freezes
+from coordinator.mic.migration import derived_source
 from coordinator.mic.request import context
+from coordinator.mic.rollout.actions import undo_notes
 from coordinator.mic.rollout.planning import guards, withdrawn_changes
 from coordinator.mic.rollout.tracks import overtaking, request, write_back
 from coordinator.mic.state.rollout_record import Record
@@ -44,16 +46,17 @@ async def plan_undo(
     return document, await plan.plan(ctx, document, restored=restored)
 
 
-async def loses_source(
-    ctx: context.RequestContext, document: document_source.Prepared, replaced: int
-) -> bool:
-    """Return whether the document of an undo lacks source files, although the revision `replaced` has them. The return to
-    a stored revision loses nothing, because it brings back whatever files that revision had.
+async def source_note(ctx: context.RequestContext, document: document_source.Prepared, replaced: int) -> str:
+    """Return a note if the source of an undo has fixed values, or if the undo has no source although the revision
+    `replaced` has one. The return to a stored revision loses nothing, because it brings back that revision's files.
     """
+    if derived_source.has_fixed_values(document):
+        return undo_notes.FIXED_VALUES
     is_stored = any(one.digest == document.digest for one in ctx.state.records.values())
     if is_stored or kept_source.is_source(document.texts):
-        return False
-    return kept_source.is_source(await kept_source.files_of_revision(ctx, replaced))
+        return ""
+    had_source = kept_source.is_source(await kept_source.files_of_revision(ctx, replaced))
+    return undo_notes.NO_SOURCE if had_source else ""
 
 
 def can_migrate(ctx: context.RequestContext) -> bool:

@@ -24,8 +24,14 @@ from coordinator.config import (
 from coordinator.config.migration import role_references
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
-from coordinator.mic.migration import merging
+from coordinator.mic.config import (
+    document_source,
+    kept_source,
+    plan,
+    secret_pins,
+    section_history,
+)
+from coordinator.mic.migration import derived_source, merging
 from coordinator.mic.request import context, tracks
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import records
@@ -168,15 +174,17 @@ async def transplant_change(
     flat = release_labels.with_releases(
         flat, release_labels.of_document((origin if is_upgrade else onto).document)
     )
-    flat = await plan.run_in_thread_if_large(
-        onto, role_references.follow_renames, flat, (onto.document, origin.document)
-    )
+    unrenamed, origins = flat, (onto.document, origin.document)
+    flat = await plan.run_in_thread_if_large(onto, role_references.follow_renames, flat, origins)
     if not all_have_sources(onto, common, origin):
         return await validate_combination(ctx, flat, ())
     if SHARED not in await section_history.differing_sections(common.texts, onto.texts):
-        return await validate_combination(
+        result = await validate_combination(
             ctx, flat, await splice_sections(onto.texts, origin.texts, sections)
         )
+        if flat is unrenamed:
+            return result
+        return await derived_source.with_source(ctx, result, [_name_text_pairs(result.texts)], origins)
     # The sites or the shared variables have changed, so the roles of the moved applications must be compiled again.
     shared = await with_shared_edits(common.texts, origin.texts, onto.texts) if with_shared else onto.texts
     if not shared:

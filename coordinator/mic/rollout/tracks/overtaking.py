@@ -24,7 +24,7 @@ from coordinator.config.changes import diff
 from coordinator.config.migration import merge, role_references, site_names
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
-from coordinator.mic.migration import merging
+from coordinator.mic.migration import derived_source, merging
 from coordinator.mic.request import context
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, pins, request, routing
@@ -141,6 +141,7 @@ async def separate_from_rollout(
     result, overlap = await plan.run_in_thread_if_large(
         requested, merge.merge_with_conflicts, active.document, staged.document, active.document, requested.document
     )  # fmt: skip
+    await merging.check_renames(ctx, active.document, staged.document, requested.document)
     now, later, warnings = await _separate_sources(ctx, active, staged, requested)
     if (
         now is None
@@ -178,19 +179,38 @@ async def separate_from_rollout(
                 "this change moves values that the rollout modifies into an application"
             )
     await merging.check_groups(ctx, now.document, later.document)
+    now = await _with_merged_source(ctx, now, staged, active, requested)
+    later = await _with_merged_source(ctx, later, active, staged, requested)
+    warning = _source_warning((active, now), (staged, later)) if is_compiled else ""
     now = msgspec.structs.replace(await secret_pins.pin_secrets(ctx, now, rotations), warnings=warnings)
-    if is_compiled and (_loses_source(active, now) or _loses_source(staged, later)):
-        now = document_source.with_warning(now, _NO_SOURCE, _APPLY_AGAIN)
-    later = await plan.run_in_thread_if_large(
-        later, document_source.with_release_of, ctx, later, staged.document
-    )
-    return now, await plan.run_in_thread_if_large(
-        later, secret_pins.pin_from_origins, ctx, later, (now.document, staged.document), rotations
-    )
+    now = document_source.with_warning(now, warning, _APPLY_AGAIN) if warning else now
+    return now, await plan.run_in_thread_if_large(later, _with_versions, ctx, later, now, staged, rotations)
 
 
-def _loses_source(old: _Prepared, new: _Prepared) -> bool:
-    return kept_source.is_source(old.texts) and not new.texts
+def _with_versions(
+    ctx: context.RequestContext,
+    later: _Prepared,
+    now: _Prepared,
+    staged: _Prepared,
+    rotations: tuple[versions.VersionToRollOut, ...],
+) -> _Prepared:
+    """Give a rollout's new document the release of Tiercast and the versions of secrets that the rollout had."""
+    later = document_source.with_release_of(ctx, later, staged.document)
+    return secret_pins.pin_from_origins(ctx, later, (now.document, staged.document), rotations)
+
+
+async def _with_merged_source(
+    ctx: context.RequestContext, merged: _Prepared, *versions: _Prepared
+) -> _Prepared:
+    return await merging.with_merged_source(ctx, merged, *((one.texts, one.document) for one in versions))
+
+
+def _source_warning(*changes: tuple[_Prepared, _Prepared]) -> str:
+    """Return a warning if the new document of a pair has lost the source of the old one, or has fixed values in it."""
+    if any(kept_source.is_source(old.texts) and not new.texts for old, new in changes):
+        return _NO_SOURCE
+    has_fixed_values = any(derived_source.has_fixed_values(new) for _, new in changes)
+    return derived_source.FIXED_VALUES if has_fixed_values else ""
 
 
 async def _separate_sources(
@@ -351,11 +371,15 @@ async def _try_undo_only_this_rollout(
         return None
     released = await document_source.load_stored_revision(ctx, record.own_revision)
     active = await secret_pins.active_document(ctx)
-    if record.applications and own.applications and previous.document.applications:
+    # If a later change has renamed a role again, the role keeps that name. A merge of the sources would duplicate it.
+    superseded = await plan.run_in_thread_if_large(
+        active, role_references.renamed_by_both, own, previous.document, active.document
+    )
+    if record.applications and own.applications and previous.document.applications and not superseded:
         with contextlib.suppress(merging.OverlapError):
             if undone := await composition.without_release(ctx, record, (released, previous), active):
                 return undone
-    from_sources = await _merge_and_compile_sources(ctx, released, previous, active)
+    from_sources = None if superseded else await _merge_and_compile_sources(ctx, released, previous, active)
     is_upgrade = release_labels.of_document(previous.document) != release_labels.of_document(own)
     versioned = previous if is_upgrade else active  # the document whose release of Tiercast stays
     origins = previous.document, own, active.document
@@ -365,19 +389,20 @@ async def _try_undo_only_this_rollout(
             result, overlap = await plan.run_in_thread_if_large(
                 previous, merge.merge_with_conflicts, own, winner.document, own, other.document
             )
-            merged = await _validate_and_attach_source(
-                ctx, _with_uniform_tiercast_release(versioned, result.goal), origins, previous, from_sources
+            flat = _with_uniform_tiercast_release(
+                versioned, role_references.without_roles(result.goal, superseded)
             )
+            merged = await _validate_and_attach_source(ctx, flat, origins, previous, from_sources)
             # A later change may have moved a secret's version from a template into its roles, which the merge keeps.
             merged = await plan.run_in_thread_if_large(
                 merged, secret_pins.undo_rotations, ctx, merged, previous.document, own
             )
             if from_sources is None or not (overlap or kept_source.is_source(active.texts)):
-                return merged
+                return await _with_merged_source(ctx, merged, released, previous, active)
             separate = await plan.run_in_thread_if_large(
                 from_sources, document_source.with_release_of, ctx, from_sources, versioned.document
             )
-            return await plan.run_in_thread_if_large(
+            separate = await plan.run_in_thread_if_large(
                 separate,
                 secret_pins.pin_from_origins,
                 ctx,
@@ -385,4 +410,5 @@ async def _try_undo_only_this_rollout(
                 (previous.document, merged.document),
                 (),
             )
+            return await _with_merged_source(ctx, separate, released, previous, active)
     return None
