@@ -20,7 +20,7 @@ from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.actions import engine
-from coordinator.mic.rollout.planning import guards, policy_inputs, strategy
+from coordinator.mic.rollout.planning import guards, policy_inputs, staged_renames, strategy
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
 from coordinator.mic.rollout.tracks import overtaking, pins, precedence, request, routing
@@ -196,6 +196,9 @@ async def _add_context_warnings(
             *await receiver_warnings.for_document(ctx, document.document),
         )
     if change_plan.verdict != "unchanged":
+        warnings += await staged_renames.warnings(
+            ctx, document, change_plan.difference, replaces=course.replaces
+        )
         warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (
         *await known_versions.source_warnings(ctx, document.texts),

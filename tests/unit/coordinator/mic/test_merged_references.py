@@ -2,12 +2,15 @@
 
 import json
 
+import msgspec
 import pytest
 import yaml
 
 from coordinator.apitypes import base, migration
 from coordinator.config import expansion
-from coordinator.mic.state import keys
+from coordinator.mic.migration import merging
+from coordinator.mic.request import context
+from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
 from tests.support import two_teams
 from tests.support.two_teams import NIGHT, settings
@@ -124,3 +127,34 @@ async def test_a_change_during_a_migration_keeps_a_reference_to_a_renamed_role(s
     assert expansion.unresolved_programs(teams.ctx.state.document) == []
     if is_aborted:
         assert command_of(teams.ctx.state.document) == ["signs", "1", NORTH]
+
+
+@pytest.mark.parametrize(("reference", "is_stopped"), [("db", True), ("", False)])
+async def test_a_new_reference_warns_that_it_stops_the_staged_rename_of_its_role(reference, is_stopped):
+    teams = await two_teams.Teams().open(source())
+    await teams.change(source("store"), 2, **STAGED)
+    response = await teams.change(source("db", reference, "2"), 2, application="signs")
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    assert await teams.releases() == [("shop", "stopped")] * is_stopped
+    assert [warning.partition(":")[0] for warning in response["warnings"]].count("rename") == is_stopped
+    await teams.change(source("store", "store"), replace=True)
+    await assert_ends_with(teams, "north-store")
+
+
+async def test_a_migration_follows_a_rename_when_it_adopts_the_change_of_an_older_coordinator():
+    teams = await two_teams.Teams().open(source())
+    await teams.change(source("store", "", "1", NEW_ADDRESS), 0, steps=-1)
+    ctx, documents = teams.ctx, teams.ctx.state.latest_rollout.documents
+    await teams.change(source("store", "store", "1", NEW_ADDRESS), 0)
+    # Release 0.1.0 neither stores a trace nor updates the documents of the migration.
+    merged = ctx.state.latest_rollout
+    unmerged = merged.with_record(documents.update_record(merged.in_progress), documents)
+    writes = (
+        *rollout_store.writes(merged, unmerged),
+        commands.delete(keys.trace(ctx.state.version.revision)),
+    )
+    async with ctx.write_lock:
+        await ctx.commit(context.Change(writes, msgspec.structs.replace(ctx.state, latest_rollout=unmerged)))
+    await merging.adopt_older_changes(ctx)
+    adopted = ctx.state.latest_rollout.documents
+    assert command_of(adopted.base) == command_of(adopted.goal) == ["signs", "1", NORTH]
