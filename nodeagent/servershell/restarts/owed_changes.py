@@ -91,7 +91,10 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         if (previous := self.timer.overdue_return(self.runs)) and restarts.undo_prefix_length(changes):
             return restarts.undo_revision(changes) or previous
         if previous := restarts.return_before_delay(self.target, changes, own.site):
-            return previous
+            # A canary that has never started the changes of that revision goes straight to the later one.
+            back = msgspec.structs.replace(self, desired=names.Version(self.desired.generation, previous))
+            owed = back.conditions(own.name) if self.roles_from else None
+            return 0 if owed is not None and owed.period else previous
         fix = restarts.postponed_fix(
             changes,
             is_halted=restart_policy.hold.halts(own.server_id),
