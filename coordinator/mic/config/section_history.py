@@ -3,9 +3,10 @@
 import anyio.to_thread
 
 from coordinator import errors
+from coordinator.apitypes import base
 from coordinator.config import application_parts, applications, release_labels
 from coordinator.config.reading import application_sections
-from coordinator.mic.config import kept_source, plan, secret_pins
+from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.state.rollout_record import Record
@@ -89,8 +90,55 @@ async def _has_been_passed(ctx: context.RequestContext, record: Record, applicat
     start = next(earlier, min(stored, default=active))
     if start == active or ctx.state.records[start].digest == ctx.state.content.digest:
         return False
-    edited = await edited_sections(ctx, start, active)
-    return application in edited and application in await _recompiled_applications(ctx, start, active)
+    return (
+        application in await edited_sections(ctx, start, active)
+        and application in await _recompiled_applications(ctx, start, active)
+        and not await _section_changes_nothing(ctx, application, start)
+    )
+
+
+async def _section_changes_nothing(ctx: context.RequestContext, application: str, revision: int) -> bool:
+    """Return whether the active source is known to compile to the same document with an application's section from another
+    revision. Comparing the two revisions is not enough, because a new branch or a rotation alters the application's roles too.
+    """
+    earlier = await files_with_section(ctx, application, revision)
+    current = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
+    if application == applications.DEFAULT or not all(map(kept_source.is_source, (earlier, current))):
+        return False
+    old, new = (tuple((file.name, file.text) for file in texts) for texts in (earlier, current))
+    try:
+        restored = await anyio.to_thread.run_sync(
+            application_sections.with_sections, new, old, (application,)
+        )
+        first, second = [
+            await document_source.prepare_document(
+                ctx, base.Source(files=tuple(base.File(*one) for one in files))
+            )
+            for files in (new, restored)
+        ]
+    except errors.TiercastError:  # the rollback itself reports the error
+        return False
+    return first.digest == second.digest
+
+
+async def files_with_section(
+    ctx: context.RequestContext, application: str, revision: int
+) -> kept_source.Texts:
+    """Return the files of a revision. If a recovery has lost them, return the source of the first later revision in which
+    the application is the same, or nothing if there is no such revision.
+    """
+    if files := await kept_source.files_of_revision(ctx, revision):
+        return files
+    for entry in reversed(tracks.history_of_applications(ctx.state, ())):
+        later = entry.version.revision
+        if later <= revision or not {revision, later} <= ctx.state.records.keys():
+            continue
+        files = await kept_source.files_of_revision(ctx, later)
+        if kept_source.is_source(files) and application not in await _recompiled_applications(
+            ctx, revision, later
+        ):
+            return files
+    return ()
 
 
 async def has_active_section(ctx: context.RequestContext, application: str, revision: int) -> bool:
@@ -106,11 +154,16 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     """
     own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
     await _check_last_release(ctx, application)
+    other_text = 0  # the best revision whose section differs without any effect
     for revision in history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):
             document = await ctx.document(revision)
             if document is not None and application in applications.of_document(document):
-                return revision
+                if not await _section_changes_nothing(ctx, application, revision):
+                    return revision
+                other_text = other_text or revision
+    if other_text:
+        return other_text
     raise errors.NotFoundError(
         f"no stored revision has another section for the application {application}",
         hint="choose the revision to restore with `--to N`",

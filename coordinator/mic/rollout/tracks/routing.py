@@ -651,7 +651,11 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
         )
     given = await document_source.files_of(ctx, source)
     if source.revision and not given and application != _SHARED:
-        return await lost_source.with_roles_of_revision(ctx, application, source.revision)
+        given = (
+            await section_history.files_with_section(ctx, application, source.revision) if has_source else ()
+        )
+        if not given:
+            return await lost_source.with_roles_of_revision(ctx, application, source.revision)
     declared = await composition.declared_applications(given)
     if application != _SHARED and application not in declared:
         origin = given[0].name if len(given) == 1 else "the document"
