@@ -54,11 +54,8 @@ async def propose(
             requested, overtaking.with_former_site_names, ctx, requested
         )
     course = await _choose_course(ctx, caller, change, requested)
-    document, merged, restored = (
-        course.document,
-        course.merged,
-        change.source.revision if change.is_rollback else 0,
-    )
+    document, merged = course.document, course.merged
+    restored = change.source.revision if change.is_rollback else 0
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     rule_warnings = frozenset(change_plan.warnings)
@@ -98,6 +95,7 @@ async def propose(
         replaces=course.replaces,
         hurried=await pins.servers_waiting_for_pin(ctx, change),
         request_warnings=tuple(one for one in change_plan.warnings if one not in rule_warnings),
+        overlaps_staged=await overtaking.rollback_overlaps_staged(ctx, change, requested),
     )
 
 
@@ -116,11 +114,13 @@ async def _choose_course(
         if await precedence.hurries_staged_pin(ctx, change, requested):
             return _Course(requested, replaces=True)
         try:
-            return await _merge_with_running(ctx, change, requested, passes=True)
+            course = await _merge_with_running(ctx, change, requested, passes=True)
         except request.InProgressError:
             if await precedence.replaces_release(ctx, change, requested):
                 return _Course(requested, replaces=True)
             raise
+        is_pin = await precedence.is_urgent_pin(ctx, change, course.document)
+        return msgspec.structs.replace(course, is_pin_or_rotation=is_pin)
     if documents := await precedence.split_if_pin_or_rotation(ctx, change, requested):
         return _Course(*documents, passes=True, is_pin_or_rotation=True)
     if documents := await overtaking.split_if_only_additive(ctx, caller, change, requested):

@@ -62,6 +62,8 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
             return rest[0] if rest and not rest[0].startswith("--") else True
         if name == "replace":  # the setting has an effect only if the plan says so
             return "this change replaces" in self.output or None
+        if name == "auto-revert" and "this change is reverted" in self.output:  # even an urgent pin keeps it
+            return True
         is_hurried = "--now" in self.words or "--urgent" in self.words
         if (is_hurried and name != "keep-per") or self.kind not in {"apply", "rotate"}:
             return None

@@ -153,7 +153,8 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
                 record, ", so this change cannot use a maintenance window or auto-revert"
             )
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
-        raise _with_overtake_hint(rollout_conflict_error(record), record, proposal.request)
+        error = rollout_conflict_error(record)
+        raise error if proposal.overlaps_staged else _with_overtake_hint(error, record, proposal.request)
 
 
 def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -48,7 +48,8 @@ def for_restarts(
     if proposal is not None and not proposal.is_unchanged:
         yield from (forecast.Note(ROLLOUT, message) for message in _rollout_notes(after, proposal))
     if (record := after.latest_rollout.in_progress) is not None:
-        yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record))
+        passing = proposal if proposal is not None and proposal.passes and not proposal.is_unchanged else None
+        yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record, passing))
         if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
             message = f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
             outdated = urgent_fixes.outdated_sites(ctx)  # see `planning.returns` for all other sites
@@ -197,11 +198,16 @@ def _emptied_stage_notes(
             )
 
 
-def _auto_revert_notes(record: rollout_record.Record) -> Iterator[str]:
+def _auto_revert_notes(record: rollout_record.Record, passing: request.Proposal | None) -> Iterator[str]:
+    """Describe the reverts of the rollout in progress, and of a change that is `passing` that rollout."""
     policy = record.policy
     subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
     reverted = f"{subject} is reverted, and its programs restart again or stop"
-    if policy.auto_revert:
+    if passing is not None and passing.policy.auto_revert and passing.plan.difference.roles:
+        yield f"if a server fails before it has been healthy for {durations.format_duration(passing.policy.healthy_s)}, this change is reverted"
+    if policy.auto_revert and passing is not None:
+        yield f"the rollout of {subject} keeps its own automatic revert"
+    elif policy.auto_revert:
         yield f"if a server fails before it has been healthy for {durations.format_duration(policy.healthy_s)}, {reverted}"
     if record.awaits_confirmation:
         yield f"unless you confirm within {durations.format_duration(policy.confirm_s)} of its start, {reverted}"

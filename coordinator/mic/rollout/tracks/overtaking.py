@@ -213,6 +213,26 @@ def _source_warning(*changes: tuple[_Prepared, _Prepared]) -> str:
     return derived_source.FIXED_VALUES if has_fixed_values else ""
 
 
+async def rollback_overlaps_staged(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared
+) -> bool:
+    """Return whether a rollback that the staged rollout blocks would be rejected with `--urgent` too."""
+    record, options = ctx.state.latest_rollout.staged, change.options
+    if (
+        record is None
+        or not change.is_rollback
+        or change.withdraws_release
+        or options.urgent
+        or options.replace
+    ):
+        return False
+    try:
+        await separate_from_rollout(ctx, record, requested, requested.generated)
+    except errors.TiercastError:
+        return True
+    return False
+
+
 async def _separate_sources(
     ctx: context.RequestContext, active: _Prepared, staged: _Prepared, requested: _Prepared
 ) -> tuple[_Prepared | None, _Prepared | None, tuple[base.Fault, ...]]:

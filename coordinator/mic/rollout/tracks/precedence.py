@@ -126,6 +126,17 @@ async def split_if_pin_or_rotation(
     return (now, later) if is_pin else None
 
 
+async def is_urgent_pin(ctx: context.RequestContext, change: request.ChangeRequest, now: _Prepared) -> bool:
+    """Return whether an urgent change that passes a staged rollout is a pin. `now` is the document to activate.
+
+    A change that passes an activated rollout starts that release too, and would be reverted for the release's failure.
+    """
+    if ctx.state.latest_rollout.staged is None or change.kind is not policy.Kind.APPLY:
+        return False
+    active = await secret_pins.active_document(ctx)
+    return bool(await pins.find_edits(active.texts, active.texts, now.texts))
+
+
 def _needs_no_stages(
     record: Record, release: _Release, document: model.Document, difference: diff.Difference
 ) -> bool:

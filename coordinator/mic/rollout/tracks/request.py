@@ -132,6 +132,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """The servers that stop waiting for their window, because an urgent request repeats the pin that they owe."""
     request_warnings: tuple[transition.RuleWarning, ...] = ()
     """The warnings of `plan` that do not come from the change rules, such as the one about a replaced release."""
+    overlaps_staged: bool = False
+    """Whether the change is a rollback that could not pass the staged rollout even with `--urgent`."""
 
     @property
     def amends_staged(self) -> bool:

@@ -224,8 +224,9 @@ def missing_fixes(records, now, calm_s=0.0):
 
 
 def _is_urgent(request):
-    return request.option("urgent") and not any(
-        map(request.option, ("window", "stages", "by", "auto-revert"))
+    is_watched = "--auto-revert" in request.words
+    return request.option("urgent") and not (
+        is_watched or any(map(request.option, ("window", "stages", "by")))
     )
 
 

@@ -119,12 +119,32 @@ async def test_a_pin_to_another_version_waits_for_its_window_and_survives_an_abo
     assert teams.versions("shop") == "1 0"
 
 
-async def test_a_broken_pin_is_reverted_and_the_release_continues():
-    teams = await staged_release(STAGED)
-    await teams.change(source("2", "1", STAGED, pin(south=BROKEN)), 8, **SHOP)
+@pytest.mark.parametrize("urgent", [False, True])
+@pytest.mark.parametrize("is_declared", [True, False])
+async def test_a_broken_pin_is_reverted_and_the_release_continues(is_declared, urgent):
+    teams = await staged_release(STAGED, is_declared=is_declared)
+    change, options = (pin(south=BROKEN), SHOP) if is_declared else (site_pin(shop=BROKEN), {})
+    text = source("2", "1", STAGED, change, is_declared=is_declared)
+    response = await teams.change(text, 8, urgent=urgent, **options)
+    reverts = [one["message"] for one in response["forecast"]["notes"] if "is reverted" in one["message"]]
+    assert [one.endswith("this change is reverted") for one in reverts] == [True]
+    assert "`auto_revert` does not apply" not in response["plan_text"]
     assert teams.versions("shop") == "2 1"
     await finish(teams)
     assert teams.versions("shop") == "2 2"
+
+
+async def test_an_urgent_pin_is_not_reverted_for_the_failure_of_the_active_release_that_it_starts():
+    watched = {"rollout": {"auto_revert": True, "stage_time": "20s", **NIGHT}}
+    teams = await two_teams.Teams().open(source("1", "1", watched))
+    await teams.change(source(BROKEN, "1", watched))
+    fix = settings(shop=site_pin(region="us"))
+    response = await teams.change(source(BROKEN, "1", watched, fix), 10, urgent=True)
+    assert (response["unchanged"], teams.versions("shop"), teams.versions("shop", 2)) == (
+        False,
+        "1 1",
+        "eu us",
+    )
 
 
 @pytest.mark.parametrize("urgent", [False, True])

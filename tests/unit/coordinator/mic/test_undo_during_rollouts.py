@@ -3,9 +3,12 @@
 import datetime as dt
 
 import pytest
+import yaml
 
 from coordinator import errors
 from coordinator.apitypes import base
+from coordinator.mic.state import keys
+from coordinator.store import commands
 from tests.support import branches, two_teams
 from tests.support.branches import document
 from tests.support.two_teams import CANARY, NIGHT, settings, source
@@ -14,6 +17,7 @@ pytestmark = pytest.mark.anyio
 Verb = base.Verb
 STAGED = settings(shop={"rollout": CANARY}, signs={"rollout": CANARY})
 OPTIONS = [{}, {"replace": True}, {"replace": True, "urgent": True}]
+WEST = {"sites": {"west": two_teams.site(3)}}
 REGION = {"variables": {"region": "us"}}
 
 
@@ -162,6 +166,56 @@ async def test_a_pin_that_alters_only_the_staged_release_does_not_send_a_rollbac
     await teams.change(source("3", "2", STAGED, pin("south", "2")), 4, urgent=True)
     assert (await roll_back(teams, "shop", replace=True))[0] == ""
     assert (both(teams), await teams.releases()) == (("2 2", "2 2"), [])
+
+
+@pytest.mark.parametrize("options", OPTIONS[:2], ids=str)
+async def test_a_rollback_withdraws_the_staged_release_although_a_pin_and_a_new_branch_have_passed_it(
+    options,
+):
+    teams = await teams_at_version_2()
+    for later in ((), (pin("south", "2"),), (pin("south", "2"), WEST)):
+        await teams.change(source("3", "2", STAGED, *later), 2)
+    assert teams.versions("shop") == "3 2"
+    assert (await roll_back(teams, "shop", **options))[0] == ""
+    assert (teams.versions("shop"), teams.ctx.state.prepared) == ("2 2", None)
+    assert yaml.safe_load(await teams.text()) == yaml.safe_load(
+        source("2", "2", STAGED, pin("south", "2"), WEST)
+    )
+
+
+async def test_a_rollback_goes_back_beyond_a_pin_without_effect_although_a_branch_has_opened():
+    teams = await two_teams.Teams().open(source("1", "1"))
+    for later in ((), (pin("south", "2"),), (pin("south", "2"), WEST)):
+        await teams.change(source("2", "1", *later))
+    assert (await roll_back(teams, "shop"))[0] == ""
+    assert teams.versions("shop") == "1 1"
+
+
+@pytest.mark.parametrize("has_lost_source", [False, True])
+async def test_the_hint_of_a_rollback_leads_to_the_command_that_undoes_the_pin_of_a_pilot(has_lost_source):
+    teams = await two_teams.Teams().open(source("1", "1", STAGED))
+    if has_lost_source:
+        deletions = (commands.delete_prefix(keys.document(one)) for one in teams.ctx.state.records)
+        await teams.world.store.commit(commands.Txn((), tuple(deletions)))
+        await teams.change(source("1", "1", STAGED))
+    await teams.change(source("2", "1", STAGED), 4)
+    await teams.change(source("2", "1", STAGED, pin("north", "0")), 30, urgent=True)
+    assert (teams.versions("shop"), await teams.releases()) == ("0 1", [("shop", "paused")])
+    code, error = await roll_back(teams, "shop")
+    assert (code, "`--urgent`" in error["hint"]) == ("conflict", True)
+    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
+    assert (teams.versions("shop"), await teams.text()) == ("2 1", source("1", "1", STAGED))
+
+
+async def test_a_rollback_that_could_not_pass_the_staged_release_does_not_suggest_that():
+    teams = await teams_at_version_2()
+    first = (await teams.answer(Verb.HISTORY, base.History(application="shop")))["back"]
+    await teams.change(source("3", "2", STAGED), 4)
+    code, error = await teams.ask(Verb.ROLLBACK, base.Rollback(application="shop", to=first))
+    assert (code, "--urgent" in error["hint"], "--replace" in error["hint"]) == ("conflict", False, True)
+    await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", to=first, replace=True))
+    await teams.run(4)
+    assert teams.versions("shop") == "1 1"
 
 
 @pytest.mark.parametrize("options", OPTIONS[1:], ids=str)
