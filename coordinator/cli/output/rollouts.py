@@ -62,7 +62,8 @@ def waits_for_windows(view: base.RolloutView) -> bool:
 
 def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", option: str = "") -> str:
     """Return a hint on what to run next if the rollout has failed or is waiting for a maintenance window.
-    Otherwise return an empty string. `option` limits a command to the application of the rollout.
+    Otherwise return an empty string. `option` limits a command to the application of the rollout. `undo` is empty if
+    the coordinator reverts the change.
     """
     if waits_for_windows(view):
         return (
@@ -71,9 +72,10 @@ def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", opt
         )
     if view.state != "failed" or not view.blocking:
         return ""
-    return (
-        f"see the cause with `tiercast describe {view.blocking[0].server}`, or undo the change with `{undo}`"
-    )
+    cause = f"see the cause with `tiercast describe {view.blocking[0].server}`"
+    if not undo:
+        return f"{cause}, and follow the automatic revert with `tiercast rollout{option}`"
+    return f"{cause}, or undo the change with `{undo}`"
 
 
 def _took_ms(view: base.RolloutView) -> float:

@@ -160,7 +160,8 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     review.require_terminal_or_yes(console, choice)
     client = console.client()
     application = rollout.get("application", "")
-    active, before, name, withdraws = _find_rollback_target(console, client, to, rollout)
+    active, before, name, is_staged = _find_rollback_target(console, client, to, rollout)
+    withdraws = is_staged and to is None
     plan_command = (
         plan.full_plan_command((str(before),), application)
         if application
@@ -186,16 +187,17 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     }
     request |= in_steps.migration_request_fields(reviewed, choice.step, choice.strand)
     request |= rollout | ({"withdraw_staged": True} if withdraws else {})
-    return change.Rollback(console, client, choice, plan_command, reviewed).execute(
-        f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before)
-    )
+    submitter = change.Rollback(console, client, choice, plan_command, reviewed)
+    if application and (to is None or is_staged) and not rollout.get("replace"):
+        submitter.must_change = application
+    return submitter.execute(f"{api_client.CFG}/rollback", request, sources.DocumentRef(revision=before))
 
 
 def _find_rollback_target(
     console: session.Session, client: api_client.Client, to: int | None, rollout: dict[str, Any]
 ) -> tuple[base.RevisionView, int, int, bool]:
     """Return the active revision, the number of the revision to roll back to, the number of its release, and whether
-    the rollback withdraws a staged release. The rollback request names its target by the revision, so that repeating
+    the release to undo is staged. The rollback request names its target by the revision, so that repeating
     the request does not roll back twice.
     """
     application = rollout.get("application", "")
@@ -210,7 +212,7 @@ def _find_rollback_target(
         ask = api_client.Ask(path=waiting.for_application(path, application))
         answer = client.call(ask).as_(base.HistoryView)
     passes_staged = rollout.get("urgent") and not rollout.get("replace")
-    kept = 0 if to is not None or passes_staged else answer.back_from_staged or 0
+    kept = 0 if passes_staged else answer.back_from_staged or 0
     before = (kept or answer.back) if to is None else to
     if application and not before:  # the coordinator's error says why
         review.fetch_rollback_plan(client, sources.DocumentRef(), rollout)

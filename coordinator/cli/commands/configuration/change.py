@@ -70,6 +70,15 @@ def _release_name(applied: base.Applied) -> str:
     return f"revision {renumbered.get(applied.version.revision, applied.version.revision)}"
 
 
+def _is_reverted_automatically(applied: base.Applied) -> bool:
+    """Return whether a change has passed a rollout and has an automatic revert, after which a rollback would undo an
+    earlier change. `applied.auto_revert` is set only for a change with a rollout of its own.
+    """
+    if applied.unchanged or applied.auto_revert or applied.forecast is None:
+        return False
+    return any((one.name, one.value) == ("auto_revert", "true") for one in applied.forecast.policy)
+
+
 class ChangeSubmitter:
     """Sends one change and waits for its rollout."""
 
@@ -402,21 +411,22 @@ class ChangeSubmitter:
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
-        self._print_closing_summary(waited, applied.rollout)
+        self._print_closing_summary(waited, applied)
         return waited.exit
 
-    def _print_closing_summary(self, waited: rollout_wait.WaitResult, rollout: str) -> None:
+    def _print_closing_summary(self, waited: rollout_wait.WaitResult, applied: base.Applied) -> None:
         """Print what to do next, and end with one sentence about the change unless all servers have converged."""
         view, option = waited.view, releases.app_option_text(self._applications)
+        undo = "" if _is_reverted_automatically(applied) else self.undo + option
         if (
             view
             and waited.exit is not exits.Exit.OK
-            and (next_steps := rollouts.next_steps_hint(view, self.undo + option, option))
+            and (next_steps := rollouts.next_steps_hint(view, undo, option))
         ):
             self._console.message(f"  hint: {next_steps}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
-                f"the rollout is still running; follow it with `tiercast status {rollout} -w`"
+                f"the rollout is still running; follow it with `tiercast status {applied.rollout} -w`"
             )
         if view and view.change:
             self._console.message(releases.status_sentence(view.change, view.releases))
@@ -452,6 +462,9 @@ class Rollback(ChangeSubmitter):
     therefore changes nothing.
     """
 
+    must_change = ""
+    """The application whose last release would stay if the rollback changed nothing, which is then a failure."""
+
     def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
         answer = super().send(path, request, named)
         applied = answer.as_(base.Applied)
@@ -470,5 +483,11 @@ class Rollback(ChangeSubmitter):
         self._console.message(
             "nothing was rolled back; to go further back, choose a revision from `tiercast history` and pass it to --to"
         )
+        if self.must_change:
+            self._print(answer.body, b"null", f"unchanged: the last release of {self.must_change} stays")
+            self._console.message(
+                f"  hint: if that release is staged, withdraw it with `tiercast rollback --app {self.must_change} --replace`"
+            )
+            return exits.Exit.CONFLICT
         self.undo = ABORT
         return super()._report_unchanged(answer, applied)

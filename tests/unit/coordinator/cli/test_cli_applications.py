@@ -9,7 +9,7 @@ import yaml
 
 from coordinator import names
 from coordinator.api.http import event_stream
-from coordinator.apitypes import applications, base, views
+from coordinator.apitypes import applications, base, forecast, views
 from tests.support import application_documents, fake_mic, fake_mic_holds, fake_mic_views, terminal
 
 Verb = base.Verb
@@ -101,6 +101,25 @@ def test_a_rollback_withdraws_a_staged_release_unless_it_is_urgent_or_names_a_re
     cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, back=40, back_from_staged=41)
     assert cli.run("rollback", "--app", "signs", "--yes", *options.split()).exit == 0
     assert [(one["to"], one["withdraw_staged"]) for one in requests(cli, Verb.ROLLBACK)] == [target]
+
+
+@pytest.mark.parametrize(
+    ("options", "code"), [("", 4), ("--urgent", 4), ("--to 41", 4), ("--to 41 --urgent", 0), ("--replace", 0)]
+)
+def test_a_rollback_that_changes_nothing_fails_if_the_release_to_undo_stays(cli, options, code):
+    history = cli.system.answers[Verb.HISTORY]
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, back=40, back_from_staged=41)
+    cli.system.answers[Verb.ROLLBACK] = msgspec.structs.replace(PARTS[1], unchanged=True)
+    assert cli.run("rollback", "--app", "signs", "--yes", *options.split()).exit == code
+
+
+def test_a_failed_change_with_an_automatic_revert_does_not_suggest_a_rollback(cli):
+    predicted = forecast.Forecast(revision=43, policy=(forecast.Setting("auto_revert", "true", "document"),))
+    cli.system.answers[Verb.APPLY] = msgspec.structs.replace(PARTS[1], forecast=predicted)
+    cli.system.answers[Verb.ROLLOUT] = fake_mic.rollout("failed", blocking=(fake_mic.LATE,))
+    done = cli.run("apply", "d-7f3a", "--yes", "--urgent")
+    assert (done.exit, "tiercast rollback" in done.stderr) == (5, False)
+    assert "`tiercast rollout --app signs`" in done.stderr
 
 
 def test_the_hints_of_a_release_name_its_application(cli):
