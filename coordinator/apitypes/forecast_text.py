@@ -183,7 +183,7 @@ def _revisions(numbers: Sequence[int], prediction: forecast.Forecast) -> str:
     known = prediction.messages
     named = (
         f"{prediction.first_revisions.get(number, number)}"
-        + (f" ({known[number][:60]})" if number in known else "")
+        + (f" ({wording.shorten(known[number], 60)})" if number in known else "")
         for number in reversed(numbers)
     )
     return f"{'revision' if len(numbers) == 1 else 'revisions'} {wording.listing(named, 2)}"

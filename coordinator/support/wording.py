@@ -6,6 +6,8 @@ from collections.abc import Iterable
 NAMES_LISTED = 5
 """The maximum number of names that a message lists. Further names are only counted."""
 
+_LONGEST_WORD = 15  # that `shorten` leaves out whole
+
 _LINE_BREAKS = {
     ord(one): one.encode("unicode_escape").decode() for one in "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"
 }
@@ -36,6 +38,17 @@ def listing(
     if not rest or not listed:
         return separator.join(listed) or rest
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
+
+
+def shorten(text: str, limit: int) -> str:
+    """Return a text of at most `limit` characters. A longer text ends in `...`, after a whole word unless that would
+    leave out much more.
+    """
+    if len(text) <= limit:
+        return text
+    room = limit - len("...")
+    space = text.rfind(" ", max(room - _LONGEST_WORD, 1), room + 1)
+    return text[: room if space < 0 else space].rstrip(" ,;:") + "..."
 
 
 def format_time(wall_s: float) -> str:

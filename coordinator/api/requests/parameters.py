@@ -16,7 +16,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import base
 from coordinator.config import findings
 from coordinator.propagation.parent import requests
-from coordinator.support import decoding, redaction
+from coordinator.support import decoding, redaction, wording
 
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})
@@ -106,7 +106,8 @@ def decode_body(given: RequestParts, kind: type[_Request], *, may_be_empty: bool
 def _syntax_error(error: Exception) -> MalformedBodyError:
     text = "the JSON is nested too deeply" if isinstance(error, RecursionError) else redaction.reason(error)
     return MalformedBodyError(
-        f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
+        f"invalid request body: {wording.shorten(text, 300)}",
+        hint="see /api/openapi.json for the expected format",
     )
 
 

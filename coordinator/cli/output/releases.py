@@ -64,7 +64,7 @@ def table(console: session.Session, releases: Sequence[stages.Release]) -> list[
 
 
 def _subject(release: stages.Release) -> str:
-    return release.message[:MESSAGE_CHARACTERS] or wording.listing(release.programs, 2)
+    return wording.shorten(release.message, MESSAGE_CHARACTERS) or wording.listing(release.programs, 2)
 
 
 def _waiting_site_labels(sites: stages.Sites) -> list[str]:

@@ -29,6 +29,7 @@ from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects, orders
 from coordinator.store import commands, port
 from coordinator.store import membership as store_membership
+from coordinator.support import wording
 from coordinator.trust import sealing
 
 SILENT_S = 2.0  # the change waits for an existing member that the leader has not heard from for longer
@@ -405,7 +406,7 @@ async def send_copy_order(ctx: context.RequestContext, server: names.ServerId, a
     store_order = functools.partial(orders.StoreOrder, address=address, parents=parents)
     response = await ctx.servers.try_call(operations.STORE, server, store_order)
     if isinstance(response, bytes):
-        return response.decode(errors="replace")[:200]
+        return wording.shorten(response.decode(errors="replace"), 200)
     if response.is_unsupported:
         return "runs a version that is too old to move the store, and must be upgraded first"
     return f"rejected the request: {response.detail or response.code}"

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from coordinator import errors
 from coordinator.host import logs
 from coordinator.mic.request import context
-from coordinator.support import exec_messages
+from coordinator.support import exec_messages, wording
 
 PART_BYTES = 400  # the coordinator cuts the text of an entry at 480 bytes
 SERVERS_BYTES = 200  # leaves space for the result and the beginning of the command
@@ -45,7 +45,7 @@ class PendingAuditResults:
                 ),
             )
         )
-        text = f"{f' as {user}' if user else ''}: {outcome.state}{f' ({cause[:160]})' if cause else ''}: {summary}"
+        text = f"{f' as {user}' if user else ''}: {outcome.state}{f' ({wording.shorten(cause, 160)})' if cause else ''}: {summary}"
         self._servers[text].append(server)
         self._callers[text] = caller
 

@@ -18,6 +18,7 @@ from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import revoke
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import join_messages, messages, objects
+from coordinator.support import wording
 from coordinator.trust import join_lines
 
 REASON_CHARACTERS = 200
@@ -34,7 +35,7 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
         warning = "; ".join(filter(None, (_still_running_warning(ctx, admission), undelivered)))
         if admission.state is not objects.AdmissionState.EXPELLED:
             _check_not_coordinator(ctx, admission)
-            reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
+            reason = f": {wording.shorten(request.reason, REASON_CHARACTERS)}" if request.reason else ""
             detail = f"server {admission.name} ({admission.server_id}) expelled{reason}"
             await ctx.commit(revoke.change(ctx, admission.server_id, caller, detail))
     secrets = await delivery.secrets_delivered_to(ctx, admission.server_id)

@@ -20,6 +20,7 @@ from coordinator.mic.views import event_applications, events, past_events
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, versions
 from coordinator.store import commands
+from coordinator.support import wording
 
 DETAIL_CHARACTERS = 40
 _REST = 50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
@@ -144,7 +145,7 @@ def _shorten_ack(ack: messages.AckState | None, protocol: int) -> messages.AckSt
 def _shortened(ack: _Ack) -> _Ack:
     if not (ack.roles or len(ack.code) > DETAIL_CHARACTERS or len(ack.detail) > DETAIL_CHARACTERS):
         return ack
-    code, detail = ack.code[:DETAIL_CHARACTERS], ack.detail[:DETAIL_CHARACTERS]
+    code, detail = ack.code[:DETAIL_CHARACTERS], wording.shorten(ack.detail, DETAIL_CHARACTERS)
     return msgspec.structs.replace(ack, roles=(), code=code, detail=detail)
 
 

@@ -177,7 +177,9 @@ def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
 
 
 def _describe(revision: int, author: str, message: str) -> str:
-    return f"revision {revision} by {author}" + (f" ({message[:MESSAGE_CHARACTERS]})" if message else "")
+    return f"revision {revision} by {author}" + (
+        f" ({wording.shorten(message, MESSAGE_CHARACTERS)})" if message else ""
+    )
 
 
 def _with_note(predicted: forecast.Forecast, text: str, kind: str = UNDO) -> forecast.Forecast:

@@ -15,6 +15,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.store.backends.etcd import messages
+from coordinator.support import wording
 
 
 class ErrorOutcome(enum.Enum):
@@ -138,4 +139,4 @@ def to_error(refusal: messages.ErrorResponse, endpoint: str, path: str = "") -> 
     verdict = classify(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")
     hint = _HINTS.get(path, verdict.hint) if verdict.kind is errors.NotAllowedError else verdict.hint
-    return verdict.kind(f"etcd at {endpoint} rejected the request: {text[:300]}", hint=hint)
+    return verdict.kind(f"etcd at {endpoint} rejected the request: {wording.shorten(text, 300)}", hint=hint)

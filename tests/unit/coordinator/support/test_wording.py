@@ -26,3 +26,17 @@ def test_nouns_agree_with_their_number():
         "and 1 more line",
         "and 2 more lines",
     ]
+
+
+@pytest.mark.parametrize(
+    ("text", "shortened"),
+    [
+        ("the new prices start", "the new prices start"),
+        ("the new prices start today", "the new prices..."),
+        ("prices of Tuesday and more", "prices of Tuesday..."),
+        ("the new prices: tomorrow", "the new prices..."),
+        ("a " + "x" * 30, "a " + "x" * 15 + "..."),
+    ],
+)
+def test_a_shortened_text_is_marked_and_ends_after_a_word_if_possible(text, shortened):
+    assert wording.shorten(text, 20) == shortened
