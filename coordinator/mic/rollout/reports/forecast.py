@@ -101,7 +101,7 @@ async def _forecast(
         ),
     )
     for own, state in () if ctx.state.content.target is None else views:
-        restarts = await _restarts(own, state, proposal, revisions)
+        restarts = _without_overridden_release(await _restarts(own, state, proposal, revisions), proposal)
         if ctx.applications.isdisjoint(own.applications) and own.applications:
             if record is not None and proposal is not None and state.latest_rollout.staged is None:
                 document, target = proposal.document.document, _target(state)
@@ -447,6 +447,22 @@ def _without_added_roles(ctx: context.RequestContext, difference: diff.Differenc
 
 
 # --- the result -------------------------------------------------------------------------------------------------------
+
+
+def _without_overridden_release(
+    found: list[projection.Restart], proposal: request.Proposal | None
+) -> list[projection.Restart]:
+    """Keep a restart from taking along a staged release whose values on that server the change overrides, as a pin does."""
+    if proposal is None or (amendment := proposal.amendment) is None or (record := proposal.running) is None:
+        return found
+    overridden = amendment.difference.affected_servers - amendment.after.affected_servers
+    release = {record.first_version.revision, record.version.revision, *record.earlier_revisions}
+    return [
+        msgspec.structs.replace(one, waiting_revisions=tuple(sorted({*one.waiting_revisions} - release)))
+        if one.cause == forecast.CHANGE and one.server.name in overridden
+        else one
+        for one in found
+    ]
 
 
 def _group_restarts(

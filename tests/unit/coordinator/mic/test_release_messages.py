@@ -171,3 +171,19 @@ async def test_a_recovered_revision_is_an_event_of_the_applications_that_it_has_
     teams.ctx.state = replace(state, rollouts={**state.rollouts, **entries})
     assert (await activations(teams, "shop"))[-1] == revision
     assert await activations(teams, "signs") == before
+
+
+@pytest.mark.parametrize(
+    ("pinned", "also_changed", "is_taken_along"),
+    [("0", {}, False), ("2", {}, True), ("0", {"variables": {"region": "us"}}, True)],
+    ids=["overridden", "pinned_to_the_release", "partly_overridden"],
+)
+async def test_a_pin_takes_along_only_a_staged_release_that_its_site_still_gets(
+    pinned, also_changed, is_taken_along
+):
+    teams, release = await teams_with(AT_NIGHT, STAGED), settings(shop=also_changed)
+    await teams.change(source("2", "1", AT_NIGHT, STAGED, release))
+    pin = settings(shop={"sites": {"north": {"variables": {"shop": pinned}}}})
+    response = await teams.change(source("2", "1", AT_NIGHT, STAGED, release, pin), dry_run=True)
+    (line,) = (one for one in response["plan_text"].splitlines() if one.startswith("    restart north-shop"))
+    assert ("waiting revision" in line or "already scheduled" in line) == is_taken_along, line
