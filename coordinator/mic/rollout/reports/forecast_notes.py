@@ -211,3 +211,8 @@ def _auto_revert_notes(record: rollout_record.Record, passing: request.Proposal 
         yield f"if a server fails before it has been healthy for {durations.format_duration(policy.healthy_s)}, {reverted}"
     if record.awaits_confirmation:
         yield f"unless you confirm within {durations.format_duration(policy.confirm_s)} of its start, {reverted}"
+        if record.migration is not None and record.migration.total > 1:
+            yield (
+                "a server that is offline at the deadline undoes only the last step that it has received, and keeps "
+                "the earlier steps until it reconnects, so apply new versions of programs separately"
+            )

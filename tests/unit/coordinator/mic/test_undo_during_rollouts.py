@@ -331,6 +331,19 @@ async def test_a_rollback_replaces_an_unconfirmed_migration_only_if_it_starts_no
     assert (chain.versions(), chain.agents["a2"].shop[1]) == ("v1 v1 v1 v1 v1 v1", "10.2.0.12")
 
 
+async def test_the_forecast_says_that_an_offline_server_undoes_only_one_step_of_an_unconfirmed_migration():
+    chain = await branches.Chain().open()
+    direct = await chain.change(document("v2"), confirm_s=600.0, dry_run=True)
+    response = await chain.change(document("v2", hosts={"a2": 40}), 60, steps=-1, confirm_s=600.0)
+    assert ["undoes only the last step" in one["plan_text"] for one in (direct, response)] == [False, True]
+    await chain.set_line("b", is_up=False)
+    await chain.run(700, tick_s=20.0)
+    assert [chain.agents[name].shop[0] for name in ("a1", "b1", "d1")] == ["v1", "v2", "v1"]
+    await chain.set_line("b", is_up=True)
+    await chain.run(100, tick_s=5.0)
+    assert (chain.versions(), chain.agents["a2"].shop[1]) == ("v1 v1 v1 v1 v1 v1", "10.2.0.12")
+
+
 async def test_the_setting_replace_does_not_end_an_unconfirmed_migration():
     replacing = {"rollout": {"replace": True}}
     moved = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
