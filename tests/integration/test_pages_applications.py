@@ -77,6 +77,20 @@ async def test_the_page_shows_the_versions_of_all_branches_and_controls_one_appl
         assert person.wrong == []
 
 
+async def test_the_sites_and_servers_show_the_revisions_of_all_applications(anyio_backend):
+    small = functools.partial(simulated_chain.with_applications, 1)
+    async with simulated_chain.running(1, small()) as chain, browser.opened(chain) as person:
+        page, first = person.page, chain.mic.ctx.state.version.revision
+        signs = (await chain.apply(small(banner="sale"), application="signs"))["version"][1]
+        chain.report(application="signs")
+        await person.login()
+        await person.go("sites")
+        await expect(page.locator(".tile", has_text="b001")).to_contain_text(f"r{first}, r{signs}")
+        await person.go("site/b001")
+        await expect(page.get_by_role("cell", name=f"r{first}, signs r{signs}").first).to_be_visible()
+        assert person.wrong == []
+
+
 def with_grant(**options):
     whole = yaml.safe_load(simulated_chain.with_applications(4, **options))
     whole["applications"]["signs"]["templates"]["signs"]["params"]["user"] = "signs"

@@ -10,7 +10,7 @@ import { live } from "./live.js";
 import { machineCard } from "./machine.js";
 import { failedRun, healthOf } from "./role_rows.js";
 import { table } from "./table.js";
-import { age, badge, count, look } from "./words.js";
+import { age, badge, count, look, revisionsByApplication } from "./words.js";
 
 export const roleProblem = (role) => [[role.code, role.detail].filter(Boolean).join(": "), failedRun(role)].filter(Boolean).join("; ");
 
@@ -42,7 +42,7 @@ function description(described, past, who) {
   return [
     heading(server.server, { trail, state: badge(stateOf(server)) }), situation(described, roles),
     card("", facts([
-      ["Running revision", [server.revision, ...Object.entries(server.application_revisions ?? {}).map((pair) => pair.join(" "))].join(", ")],
+      ["Running revision", revisionsByApplication(server)],
       ["Accepted revision", described.accepted], ["Active revision", live.state && `r${live.state.version[1]}`],
       ["Address", described.address], ["Connected to", described.parent], ["Agent version", server.program],
     ])),

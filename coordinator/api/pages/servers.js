@@ -9,7 +9,7 @@ import { selectionOf } from "./selection.js";
 import { sortableTable } from "./table.js";
 import { OFFLINE, SERVER_STATES } from "./tables.js";
 import { tree } from "./tree.js";
-import { badge, count, lasting, look, severity } from "./words.js";
+import { badge, count, lasting, look, revisionsByApplication, severity } from "./words.js";
 
 const SORT_MS = 500; // how long changes of state are collected before the table is sorted again
 
@@ -24,7 +24,7 @@ export function serverTable(ifEmpty, { withSite = true, selection = null } = {})
     ["Health", ({ health, presence }) => health && (presence === "offline" ? `was ${health}` : health), ({ health }) => health ?? ""],
     ["Progress", ({ progress }) => progress, ({ progress }) => progress ?? ""],
     withSite && ["Site", ({ site }) => site && link("site", site), ({ site }) => site],
-    ["Revision", ({ revision }) => revision, ({ revision }) => revisionNumber(revision)],
+    ["Revision", revisionsByApplication, ({ revision }) => revisionNumber(revision)],
     ["Roles", ({ roles }) => String(roles.length), ({ roles }) => roles.length],
     ["Duration", (server) => server.since && stateOf(server) !== "converged" && lasting(server.since), ({ since }) => -(since ?? Date.now())],
     ["Reason", ({ reason }) => reason, ({ reason }) => reason],

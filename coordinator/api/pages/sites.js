@@ -12,7 +12,7 @@ import { roleList } from "./roles.js";
 import { selectionOf } from "./selection.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
-import { badge, count, isReady, labelChips, lasting, listing, look, severity, time, worst } from "./words.js";
+import { badge, count, isReady, labelChips, lasting, listing, look, revisionsOf, severity, time, worst } from "./words.js";
 
 const TILE_LABELS = 3; // the page of a site lists all labels
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
@@ -24,7 +24,7 @@ function summary(name, servers) {
     name,
     state: worst(servers.map(stateOf)),
     ready: `${servers.filter(isReady).length}/${servers.length}`,
-    revisions: listing([...new Set(servers.map((server) => server.revision).filter(Boolean))].sort(compareNames), undefined, 2),
+    revisions: listing([...new Set(servers.flatMap(revisionsOf))].sort(compareNames), undefined, 2),
     contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Not installed",
   };
 }

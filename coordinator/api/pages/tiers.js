@@ -6,7 +6,7 @@ import { h, show } from "./dom.js";
 import { everyone, live } from "./live.js";
 import { coloured, mark, sheet, shortened } from "./map.js";
 import { started } from "./server.js";
-import { count, look, serverState, time } from "./words.js";
+import { count, look, revisionsByApplication, revisionsOf, serverState, time } from "./words.js";
 
 const SIZE = 11;
 const STEP = SIZE + 3;
@@ -124,7 +124,7 @@ function picture(canvas, width, groups, moves, sites) {
       mark(context, tone, left, top, SIZE);
       if (listed) {
         text(one.server, left + 18, top + 10, { room: 110 });
-        text(one.revision, left + 136, top + 10, { tone: "quiet", room: 60 });
+        text(revisionsOf(one).join(", "), left + 136, top + 10, { tone: "quiet", room: 60 });
       }
       cells.push([one, left, top, listed ? WIDTH - 16 : SIZE]);
     });
@@ -209,7 +209,7 @@ export function tiers(main, { who: { central } }) {
   canvas.addEventListener("click", (event) => { const one = at(event); if (one) below.choose(one.server); });
   canvas.addEventListener("mousemove", (event) => {
     const one = at(event);
-    canvas.title = one ? `${one.server}: ${look(serverState(one.sync)).label}, ${one.revision}${one.reason ? `, ${one.reason}` : ""}` : "";
+    canvas.title = one ? `${one.server}: ${look(serverState(one.sync)).label}, ${revisionsByApplication(one)}${one.reason ? `, ${one.reason}` : ""}` : "";
     canvas.style.cursor = one ? "pointer" : "";
   });
   let again = 0;

@@ -125,6 +125,14 @@ export function time(seconds) {
 // A release keeps the number of its first revision, even if other changes pass it and give it new revisions.
 export const releaseNumber = ({ first_revision: first, version }) => first || version[1];
 
+// The revisions that the applications of a server run, starting with the oldest.
+export const revisionsOf = ({ revision, application_revisions: later = {} }) =>
+  [...new Set([revision, ...Object.values(later).sort((a, b) => a.localeCompare(b, "en", { numeric: true }))])].filter(Boolean);
+
+// Names the applications that are ahead of the oldest revision of a server, as in "r5, shop r9".
+export const revisionsByApplication = ({ revision, application_revisions: later = {} }) =>
+  [revision, ...Object.entries(later).map((pair) => pair.join(" "))].join(", ");
+
 export function count(number, word) {
   return `${number.toLocaleString("en")} ${word}${number === 1 ? "" : "s"}`;
 }
