@@ -61,6 +61,8 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a program runs with its earlier parameters, because those of the site's revision have failed."""
     is_uncertain: bool = False
     """Whether the last report of one of the site's servers does not show what that server runs."""
+    missed_revisions: tuple[int, ...] = ()
+    """The changes that a waiting site has yet to start, apart from the unfinished releases, oldest first."""
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,7 +72,7 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     """The application's version in the active document."""
     versions: tuple[Version, ...]
-    """The active version, those of the unfinished releases, and those that sites still run, newest first."""
+    """The active version, those of the unfinished releases, and those that sites still run or have missed, newest first."""
     releases: tuple[stages.Release, ...]
     """The unfinished releases, oldest first."""
     sites: tuple[Site, ...]

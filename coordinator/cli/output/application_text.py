@@ -61,11 +61,21 @@ def table(
 
 def _format_next(application: applications.Application, site: applications.Site) -> str:
     """Name the releases that a site waits for. A change that starts immediately, such as a rollback, has no unfinished
-    release, so a site that has missed such a change waits for the active version.
+    release, and neither has a change from before a recovery. If the coordinator names no change, the site waits for the
+    active version.
     """
-    awaited = [one for one in application.releases if site.site in one.sites.waiting]
+    awaited = {
+        one.revision: releases.format_name(one)
+        for one in application.releases
+        if site.site in one.sites.waiting
+    }
+    awaited |= {
+        one.first_revision or one.revision: _format_version(one, with_message=True)
+        for one in application.versions
+        if one.revision in site.missed_revisions
+    }
     if awaited or not site.waits_for or min(site.revisions, default=0) >= application.revision:
-        return ", ".join(map(releases.format_name, awaited))
+        return ", ".join(awaited[revision] for revision in sorted(awaited))
     active = (one for one in application.versions if one.revision == application.revision)
     return _format_version(
         next(active, applications.Version(revision=application.revision)), with_message=True
@@ -89,7 +99,7 @@ def _format_running(
             for one in revisions
         ]
         pins = [
-            f"{name}={value[: releases.MESSAGE_CHARACTERS]}" if with_values else name
+            f"{name}={wording.shorten(value, releases.MESSAGE_CHARACTERS)}" if with_values else name
             for name, value in site.pins.items()
         ]
         notes = [f"pinned: {wording.listing(pins, 3)}"] if pins else []
@@ -104,4 +114,6 @@ def _format_version(version: applications.Version, *, with_message: bool) -> str
     revision, message = version.first_revision or version.revision, version.message if with_message else ""
     if not revision:
         return "a revision older than the history"
-    return f"revision {revision}" + (f" ({message[: releases.MESSAGE_CHARACTERS]})" if message else "")
+    return f"revision {revision}" + (
+        f" ({wording.shorten(message, releases.MESSAGE_CHARACTERS)})" if message else ""
+    )

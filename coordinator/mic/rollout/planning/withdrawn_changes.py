@@ -40,7 +40,7 @@ async def undone_conditions(
         if first not in documents:
             documents[first] = await _expanded_revision(ctx, history.previous_revision(ctx, first))
         before = documents[first]
-        if before and _own_nodes(ctx, before, server) == _own_nodes(ctx, ctx.state.expanded, server):
+        if before and own_nodes(ctx, before, server) == own_nodes(ctx, ctx.state.expanded, server):
             result[server] = conditions
     return result
 
@@ -62,7 +62,7 @@ async def idle_canaries(ctx: context.RequestContext) -> dict[names.ServerId, int
         for revision in {origin, runs} - documents.keys():
             documents[revision] = await _expanded_revision(ctx, revision)
         old, new = documents[origin], documents[runs]
-        if old and new and _own_nodes(ctx, old, target.name) == _own_nodes(ctx, new, target.name):
+        if old and new and own_nodes(ctx, old, target.name) == own_nodes(ctx, new, target.name):
             result[server] = origin
     return result
 
@@ -79,7 +79,7 @@ async def servers_running_document(
             if (revision := pending.running_revision(own, server)) not in documents:
                 documents[revision] = await _expanded_revision(ctx, revision)
             running = documents[revision]
-            if not running or _own_nodes(own, running, entry.name) != _own_nodes(own, wanted, entry.name):
+            if not running or own_nodes(own, running, entry.name) != own_nodes(own, wanted, entry.name):
                 break
         else:
             result.add(entry.name)
@@ -92,9 +92,10 @@ async def _expanded_revision(ctx: context.RequestContext, revision: int) -> expa
     return await plan.run_in_thread_if_large(ctx.state, expansion.expand, document)
 
 
-def _own_nodes(
+def own_nodes(
     ctx: context.RequestContext, expanded: expansion.Expanded, server: names.ServerName
 ) -> list[topology.Node]:
+    """Return the worker processes that a document gives a server for the applications of `ctx`."""
     is_own = applications.membership_predicate(expanded.document, ctx.state.document, ctx.applications)
     nodes = topology.nodes(expanded, server)
     return [node for node in nodes if not ctx.applications or any(map(is_own, node.roles))]

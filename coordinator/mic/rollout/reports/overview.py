@@ -1,7 +1,7 @@
 """Describes which version of each application runs at which site, and what the sites wait for.
 
 A server reports a revision of the whole document. The version of an application in that revision is the last revision
-that changed the application. An application without an unfinished release is described from the acks alone.
+that changed the application. A site that runs an earlier version is current if the active version gives it the same roles.
 """
 
 import collections
@@ -24,7 +24,7 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, release_names, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout.planning import team_limits
-from coordinator.mic.rollout.reports import release_views, running_versions
+from coordinator.mic.rollout.reports import missed_changes, release_views, running_versions
 from coordinator.mic.views import removed_roles
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
@@ -49,16 +49,19 @@ async def overview(
     for name in wanted:
         uses = [use for use in await usage.role_usages(ctx) if use.application == name]
         own = await _observe(ctx, name, releases)
+        missed = await own.missed_revisions()
         sites = tuple(
             [
                 msgspec.structs.replace(
                     site,
                     pins=await running_versions.pins_of_site(ctx, name, site.site, own.running[site.site]),
+                    missed_revisions=missed.get(site.site, ()) if site.waits_for else (),
                 )
                 for site in running_versions.with_artifacts(own.sites(), uses)
             ]
         )
         revisions = {own.revision, *own.staged, *(revision for site in sites for revision in site.revisions)}
+        revisions.update(*(site.missed_revisions for site in sites))
         versions = [await _version(ctx, name, revision) for revision in sorted(revisions, reverse=True)]
         result.append(
             api.Application(
@@ -116,6 +119,42 @@ class _ApplicationObserver:
         ]
         self.running: dict[str, set[names.Version]] = {}
         """For each site that `sites` has described, the stored revisions that its servers have reported."""
+        self._behind: dict[names.Version, list[names.ServerId]] = collections.defaultdict(list)
+        """The servers that lack a change of the application, by the stored revision that they have reported."""
+        self._unaffected: set[names.ServerId] = set()
+        """The servers that run another version, but have the same roles in the active one."""
+
+    async def compare_with_active(self) -> None:
+        """Sort the servers that run another version by whether the active version changes their roles."""
+        ctx, others = self._ctx, collections.defaultdict(list)
+        for server, entry in ctx.convergence.targets.items():
+            if report := ctx.convergence.facts[server].report:
+                ack = by_application.ack_for_applications(report, (self._name,))
+                version = self._running(server, ack)
+                if version and not self._is_wanted(version) and usage.is_stored(ctx, version, ack):
+                    others[version].append((server, entry.name))
+        for version, servers in others.items():
+            unaffected = await missed_changes.unaffected_servers(ctx, self._name, version.revision)
+            for server, name in servers:
+                if name in unaffected:
+                    self._unaffected.add(server)
+                else:
+                    self._behind[version].append(server)
+
+    async def missed_revisions(self) -> dict[str, tuple[int, ...]]:
+        """Return the changes that each site lacks, apart from the unfinished releases."""
+        ctx, found = self._ctx, collections.defaultdict[str, set[int]](set)
+        listed = {one.revision for one in self.releases}
+        changes = [one for one in self._changes if release_names.name_of(ctx, one.revision) not in listed]
+        for version, servers in self._behind.items():
+            later = [one.revision for one in changes if one > version]
+            missed = await missed_changes.by_server(ctx, self._name, version.revision, later)
+            for entry in filter(None, map(ctx.convergence.targets.get, servers)):
+                found[entry.site].update(missed.get(entry.name, ()))
+        return {site: tuple(sorted(revisions)) for site, revisions in found.items()}
+
+    def _is_wanted(self, running: names.Version) -> bool:
+        return self._introducing_revision(running) in {self.revision, *self.staged}
 
     def sites(self) -> tuple[api.Site, ...]:
         """Describe the sites that have or still run a role of the application, or that one of its releases concerns."""
@@ -158,7 +197,10 @@ class _ApplicationObserver:
             role_states.server_health(ack) == conditions.FAILED for ack in acks.values()
         )
         revisions = set(map(self._introducing_revision, filter(None, running.values())))
-        is_waiting = bool(awaited) or not revisions <= {self.revision, *self.staged}
+        is_waiting = bool(awaited) or any(
+            version and not self._is_wanted(version) and server not in self._unaffected
+            for server, version in running.items()
+        )
         is_waiting |= bool(earlier) and not has_fallen_back
         applies = (has_failed or has_fallen_back, is_waiting, bool(servers), True)
         waits = self._waits(names.SiteName(site), servers, awaited) if is_waiting else ()
@@ -225,7 +267,9 @@ async def _observe(
     ctx: context.RequestContext, application: str, releases: Sequence[stages.Release]
 ) -> _ApplicationObserver:
     own = await release_views.limit_to_application(ctx, releases, application)
-    return _ApplicationObserver(ctx, application, own, await removed_roles.hosts(ctx, application))
+    observer = _ApplicationObserver(ctx, application, own, await removed_roles.hosts(ctx, application))
+    await observer.compare_with_active()
+    return observer
 
 
 async def _version(ctx: context.RequestContext, application: str, revision: int) -> api.Version:

@@ -166,6 +166,24 @@ def test_the_status_of_an_application_omits_the_digest_of_the_whole_document(cli
     assert "digest" not in cli.run("status", "--app", "signs").out
 
 
+def test_a_site_waits_for_the_changes_that_it_has_missed_under_their_shortened_messages(cli):
+    message = "undo of revision 9: revision 9 was reverted automatically"
+    site = msgspec.structs.replace(
+        fake_mic_holds.SIGNS.sites[0],
+        state="waiting",
+        revisions=(8,),
+        waits_for="connection",
+        missed_revisions=(10,),
+    )
+    versions = (*fake_mic_holds.SIGNS.versions, applications.Version(revision=10, message=message))
+    cli.system.answers[Verb.APPLICATIONS] = applications.ApplicationsView(
+        (msgspec.structs.replace(fake_mic_holds.SIGNS, sites=(site,), versions=versions, releases=()),)
+    )
+    assert [row[3] for row in version_rows(cli, "status")] == [
+        "revision 10 (undo of revision 9: revision 9 was...)"
+    ]
+
+
 def test_sites_share_a_row_only_if_they_run_the_same(cli):
     sites = {
         "a": {"artifacts": ("signs/5",)},

@@ -90,3 +90,24 @@ async def test_a_site_is_described_by_its_last_report_and_not_by_the_active_docu
 async def test_a_document_without_the_key_has_no_applications(anyio_backend):
     async with simulated_chain.running(1) as chain:
         assert await chain.call(base.Verb.APPLICATIONS, applications.Overview()) == {"applications": []}
+
+
+async def test_an_offline_site_waits_only_for_the_changes_that_alter_its_roles(anyio_backend):
+    async def change(version, **pins):
+        applied = await chain.apply(document(version, pins=pins), application="shop", at_once=True)
+        chain.report()
+        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))[
+            "applications"
+        ]
+        site = shop["sites"][1]
+        assert {one["revision"] for one in shop["versions"]} >= {*site["missed_revisions"]}
+        awaited = [one["revision"] for one in shop["releases"] if "b002" in one["sites"]["waiting"]]
+        return applied["version"][1], (site["state"], site["waits_for"], awaited + site["missed_revisions"])
+
+    async with simulated_chain.running(3, document()) as chain:
+        chain.disconnect("b002")
+        assert (await change("1", b003="0"))[1] == ("current", "", [])
+        release, shown = await change("2", b003="0")
+        assert shown == ("waiting", "connection", [release])
+        assert (await change("2", b003="9"))[1] == shown
+        assert (await change("2", b002="1", b003="9"))[1] == ("current", "", [])
