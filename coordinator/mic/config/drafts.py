@@ -122,7 +122,7 @@ async def history(
     something on that server. If the server is `*`, list all revisions, each with a summary of its changes.
     """
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    limit = min(max(request.limit, 1), PAGE)
+    limit, ended = min(max(request.limit, 1), PAGE), await _applications_ended_by_recovery(ctx)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
     if request.application:
         ctx = tracks.context_for_application(ctx, request.application)
@@ -132,13 +132,14 @@ async def history(
         result = [
             number
             for number in result
-            if request.application in (_applications(ctx, number) or (request.application,))
+            if request.application
+            in (_applications(ctx, number) or ended.get(number) or (request.application,))
         ]
     if request.server not in {"", "*"}:
         return await _server_history(ctx, request.server, result, limit)
     page = result[:limit]
     next_cursor = page[-1] if len(result) > limit else 0
-    revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
+    revisions = [_revision(ctx, ctx.state.records[n], ended.get(n, ())) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
     withdrawal = await section_history.revision_after_withdrawal(ctx.root, ctx.track) if ctx.track else 0
@@ -149,6 +150,23 @@ async def history(
         long_poll.index(ctx),
         back_from_staged=withdrawal or msgspec.UNSET,
     )
+
+
+async def _applications_ended_by_recovery(ctx: context.RequestContext) -> dict[int, tuple[str, ...]]:
+    """Return the applications of each staged revision that a recovery has ended, and that so has no history entry."""
+    known = {one.version.revision for one in ctx.state.rollouts.values()}
+    parents = {
+        number: rollout.previous_revision(ctx, number)
+        for number, record in ctx.state.records.items()
+        if ctx.state.document.applications
+        and number not in known
+        and record.generation < ctx.state.version.generation
+    }
+    return {
+        number: tuple(sorted(await section_history.recompiled_applications(ctx, parent, number)))
+        for number, parent in parents.items()
+        if parent
+    }
 
 
 async def _rollback_revision(ctx: context.RequestContext) -> int:
@@ -189,7 +207,9 @@ async def _server_history(
     return base.HistoryView(tuple(entries), next_cursor, await _rollback_revision(ctx), long_poll.index(ctx))
 
 
-def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:
+def _revision(
+    ctx: context.RequestContext, record: objects.Record, applications: tuple[str, ...] = ()
+) -> base.RevisionView:
     version = names.Version(record.generation, record.revision)
     staged = _renumbered_rollout(ctx, version)
     return base.RevisionView(
@@ -204,7 +224,7 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         if staged
         else rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
         parent=rollout.previous_revision(ctx, record.revision),
-        applications=_applications(ctx, record.revision),
+        applications=_applications(ctx, record.revision) or applications,
         continues_in=staged.version.revision if staged else 0,
         first_revision=release_names.first_revision(ctx, record.revision),
         activated_as=release_names.activated_as(ctx, record.revision),
@@ -251,6 +271,7 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     is_withdrawn = version.revision > ctx.state.version.revision or rollout.was_never_active(
         ctx, version.revision
     )
+    is_withdrawn = is_withdrawn or rollout.was_withdrawn_by_recovery(ctx, version.revision)
     return "withdrawn" if is_withdrawn else "superseded"
 
 

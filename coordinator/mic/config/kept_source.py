@@ -8,7 +8,7 @@ source is not lost.
 from collections.abc import Sequence
 
 from coordinator.config import equivalence
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.state import chunks, keys, records
 
 Texts = tuple[records.Text, ...]
@@ -85,6 +85,15 @@ async def current(ctx: context.RequestContext) -> Texts:
     """
     _origin, destination = await migration_files(ctx)
     return destination if is_source(destination) else await files_of_revision(ctx, ctx.state.version.revision)
+
+
+async def last_active_source_revision(ctx: context.RequestContext, newest: int = 0) -> int:
+    """Do what `last_source_revision` does among the revisions that are known to have been active, up to `newest`."""
+    for entry in tracks.history_of_applications(ctx.root.state, ()):
+        revision = entry.version.revision
+        if revision <= (newest or revision) and (texts := await _stored(ctx, revision)):
+            return revision if is_source(texts) else 0
+    return 0
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:

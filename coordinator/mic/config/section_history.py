@@ -30,10 +30,11 @@ async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> fr
     )
     if kept_source.is_source(before) and kept_source.is_source(after):
         return await differing_sections(before, after)
-    return await _recompiled_applications(ctx, old, new)
+    return await recompiled_applications(ctx, old, new)
 
 
-async def _recompiled_applications(ctx: context.RequestContext, old: int, new: int) -> frozenset[str]:
+async def recompiled_applications(ctx: context.RequestContext, old: int, new: int) -> frozenset[str]:
+    """Return the applications whose compiled parts differ between two stored revisions."""
     first, second = await ctx.document(old), await ctx.document(new)
     if first is None or second is None:
         return frozenset()
@@ -92,7 +93,7 @@ async def _has_been_passed(ctx: context.RequestContext, record: Record, applicat
         return False
     return (
         application in await edited_sections(ctx, start, active)
-        and application in await _recompiled_applications(ctx, start, active)
+        and application in await recompiled_applications(ctx, start, active)
         and not await _section_changes_nothing(ctx, application, start)
     )
 
@@ -134,7 +135,7 @@ async def files_with_section(
         if later <= revision or not {revision, later} <= ctx.state.records.keys():
             continue
         files = await kept_source.files_of_revision(ctx, later)
-        if kept_source.is_source(files) and application not in await _recompiled_applications(
+        if kept_source.is_source(files) and application not in await recompiled_applications(
             ctx, revision, later
         ):
             return files

@@ -178,6 +178,21 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
     return rollout is not None and rollout.state == convergence.RolloutState.ABORTED
 
 
+def was_withdrawn_by_recovery(ctx: context.RequestContext, revision: int) -> bool:
+    """Return whether a revision was still staged in a backup, and the recovered revision has replaced an earlier one."""
+    records = ctx.state.records
+    if records[revision].generation == ctx.state.version.generation or _of_revision(ctx, revision):
+        return False
+    later = (one for one in ctx.state.rollouts.values() if one.version.revision > revision)
+    following = min(later, key=lambda one: one.version, default=None)
+    return (
+        following is not None
+        and following.version.generation > records[revision].generation
+        and following.version.revision in records
+        and 0 < previous_revision(ctx, following.version.revision) < revision
+    )
+
+
 def previous_revision(ctx: context.RequestContext, revision: int) -> int:
     """Return the number of the revision that was active before `revision`. Return 0 if that earlier revision has
     been pruned.

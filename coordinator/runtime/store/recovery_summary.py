@@ -7,9 +7,9 @@ import collections
 from collections.abc import Iterator
 
 from coordinator import names
-from coordinator.config import expansion, model, networks, topology
+from coordinator.config import expansion, grants, model, networks, topology
 from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import keys
+from coordinator.mic.state import keys, rollout_store
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
 from coordinator.store import commands
@@ -46,6 +46,12 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
         yield f"warning   this revision does not run the coordinator on {result.server}"
     yield from _restart_lines(result, expanded)
     yield from _data_loss_lines(result)
+    is_newer = result.best.version.revision not in recovery.history_revisions(result.state)
+    if is_newer and any(map(grants.is_granted_role, expanded.roles.values())):
+        yield (
+            "warning   the sites do not hold grants, so teams get at most those of the backup; if you have narrowed a "
+            "grant since, apply the whole document before the team deploys"
+        )
 
 
 def _source_lines(result: recovery.SearchResult) -> Iterator[str]:
@@ -140,18 +146,32 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
     if not (changed or waiting or unknown):
         yield "restart   nothing restarts: every other server has reported what it runs"
     yield from _unconfirmed_lines(result)
-    yield from _staged_release_lines(result.newest_target)
+    yield from _staged_release_lines(result)
     if target is not None and recovered_limits.is_halted(target.content):
         yield f"paused    the rollout of revision {revision} stays paused until you run `tiercast rollout resume`"
 
 
-def _staged_release_lines(last: objects.Target) -> Iterator[str]:
+def _staged_release_lines(result: recovery.SearchResult) -> Iterator[str]:
     """A prepared revision that is older than the active one is only the offer of an urgent fix."""
-    if last.prepared is not None and last.prepared.revision > last.active.revision:
-        yield (
-            f"ends      revision {last.prepared.revision} was staged or prepared, and the recovery withdraws it; "
-            "the next apply of a document that contains its change releases that change again"
-        )
+    last = result.newest_target
+    if last.prepared is None or last.prepared.revision <= last.active.revision:
+        return
+    staged = [one.name for one in last.applications if one.early is not None]
+    owners = f" ({wording.listing(staged)})" if staged else ""
+    yield (
+        f"ends      revision {last.prepared.revision}{owners} was staged or prepared, and the recovery withdraws it; "
+        "the next apply of a document that contains its change releases that change again"
+    )
+    prefix = keys.APPLICATION_ROLLOUTS
+    for _key, item in result.state.keys.pairs(prefix, commands.prefix_end(prefix)):
+        record = rollout_store.OWED.decode(item.value)
+        is_staged = rollout_store.Latest(record).staged and record.version.generation == last.generation
+        if is_staged and (known := [name for name in record.applications if name in staged]):
+            message = f" ({record.message})" if record.message else ""
+            yield (
+                f"staged    in the backup, the staged release of {wording.listing(known)} is revision "
+                f"{record.first_version.revision} by {record.author}{message}"
+            )
 
 
 def _unconfirmed_lines(result: recovery.SearchResult) -> Iterator[str]:

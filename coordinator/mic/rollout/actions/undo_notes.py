@@ -166,7 +166,8 @@ def revision_message(record: Record, reason: str) -> str:
 
 def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[int]:
     later = (number for number in ctx.state.records if revision < number <= ctx.state.version.revision)
-    return sorted((number for number in later if not history.was_never_active(ctx, number)), reverse=True)
+    active = (number for number in later if not history.was_never_active(ctx, number))
+    return sorted((one for one in active if not history.was_withdrawn_by_recovery(ctx, one)), reverse=True)
 
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:

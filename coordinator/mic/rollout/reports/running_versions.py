@@ -14,7 +14,7 @@ from coordinator.apitypes import applications as api
 from coordinator.config import artifact_references
 from coordinator.config.reading import site_pins
 from coordinator.mic.artifacts import usage
-from coordinator.mic.config import kept_source
+from coordinator.mic.config import kept_source, section_history
 from coordinator.mic.request import context
 
 
@@ -63,6 +63,10 @@ async def _pins_in_revision(ctx: context.RequestContext, revision: int) -> Mappi
         texts = await kept_source.files_of_revision(ctx, revision)
         files = tuple((file.name, file.text) for file in texts) if kept_source.is_source(texts) else ()
         pins = await anyio.to_thread.run_sync(site_pins.by_application, files) if files else {}
+        if not texts and (last := await kept_source.last_active_source_revision(ctx, revision)):
+            changed = await section_history.recompiled_applications(ctx, last, revision)
+            earlier = await _pins_in_revision(ctx, last)
+            pins = {name: own for name, own in earlier.items() if name not in changed}
         for pruned in [one for one in cache if one.revision not in ctx.state.records]:
             del cache[pruned]
         cache[version] = pins
