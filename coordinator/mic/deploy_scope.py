@@ -13,7 +13,7 @@ from coordinator import errors
 from coordinator.apitypes import base, routes, stages
 from coordinator.config import applications, grants, standby
 from coordinator.domains import accounts, scopes, sso
-from coordinator.mic.config import active_grants
+from coordinator.mic.config import active_grants, kept_source
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, deploy_rules, permissions
 from coordinator.mic.request.deploy_rules import Subject
@@ -84,6 +84,12 @@ async def _missing_grant_error(
 ) -> errors.NotAllowedError:
     coming, state = await active_grants.granted_in_prepared_revision(ctx), ctx.root.state
     if state.prepared is None or coming.isdisjoint(missing):
+        if state.document.applications and not await kept_source.current(ctx.root):
+            return deploy_rules.refusal(
+                named,
+                f"the active revision has no source files, and no earlier grant for {missing[0]} fits it",
+                f"ask an administrator to apply the whole document, with the entry `grants.{missing[0]}`",
+            )
         return deploy_rules.refusal(
             named,
             f"the active document has no grant for {missing[0]}",

@@ -179,6 +179,17 @@ async def test_a_team_validates_plans_applies_steers_and_rolls_back_its_applicat
     assert both(teams) == ("1 1", "1 1")
 
 
+async def test_a_team_adds_the_first_section_to_a_new_system():
+    teams = granted_teams.Teams()
+    teams.mic, teams.tree = await teams.world.open()
+    await teams.change("schema: tiercast/2\ngrants: {signs: {users: [signs]}}\n", 0)
+    teams.token = await teams.create_token("signs-ci", "cfg:r", "deploy:signs")
+    own = section("1", {"variables": {"region": "eu"}})
+    await teams.succeed(Verb.PLAN, base.Plan(source=files(own), application="signs"), 0)
+    await teams.succeed(*apply(own), 0)
+    assert list(teams.ctx.state.document.applications) == ["signs"]
+
+
 async def test_a_team_pins_a_branch_and_replaces_its_own_staged_release():
     teams, staged = await teams_with(), {"rollout": {**CANARY, "replace": True}}
     await teams.succeed(*apply(section("2", staged)))

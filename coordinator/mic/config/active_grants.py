@@ -1,28 +1,35 @@
 """Finds the applications that an account may deploy now: those that its scopes name, and that have a grant in the
 current document.
+
+Only source files hold grants, and a recovery can adopt a revision without them. The grants of the last active source then
+stay in force, except for those that a later document shows to have changed.
 """
+
+import types
 
 import anyio.to_thread
 
-from coordinator.config import grants
+from coordinator.config import grant_fit, grants
 from coordinator.config.reading import application_sections
 from coordinator.domains import accounts, scopes
 from coordinator.mic.config import kept_source
 from coordinator.mic.request import context
+from coordinator.mic.state import records
 
 
 class _Cache:
-    """The applications that have a grant, and the version and the migration for which they were read."""
+    """The grants, and the version and the migration for which they were read."""
 
     key: object = None
-    applications: frozenset[str] = frozenset()
+    found: grants.Grants = types.MappingProxyType({})
 
 
 class _PreparedCache(_Cache):
     """The same for the prepared revision."""
 
 
-async def _grants_in(texts: kept_source.Texts) -> grants.Grants:
+async def declared_in(texts: kept_source.Texts) -> grants.Grants:
+    """Return the grants in some files, which have none unless they are a `tiercast/2` source."""
     if not kept_source.is_source(texts):
         return {}
     files = tuple((file.name, file.text) for file in texts)
@@ -31,17 +38,51 @@ async def _grants_in(texts: kept_source.Texts) -> grants.Grants:
 
 async def differ_from(ctx: context.RequestContext, texts: kept_source.Texts) -> bool:
     """Return whether a source has other grants than the current document."""
-    return await _grants_in(texts) != await _grants_in(await kept_source.current(ctx.root))
+    return await declared_in(texts) != await declared_in(await kept_source.current(ctx.root))
+
+
+def is_recovered(ctx: context.RequestContext) -> bool:
+    """Return whether the history reaches back to a recovery."""
+    return any(one.author == records.RECOVERY_AUTHOR for one in ctx.root.state.rollouts.values())
+
+
+async def _read(root: context.RequestContext) -> grants.Grants:
+    texts, state = await kept_source.current(root), root.state
+    if texts or not is_recovered(root):
+        return await declared_in(texts)
+    revision = await kept_source.last_active_source_revision(root)
+    result = await declared_in(await kept_source.files_of_revision(root, revision)) if revision else {}
+    if not result or (earlier := await root.document(revision)) is None:
+        return {}
+    removed = earlier.applications.keys() - state.document.applications.keys()
+    result = {name: grant for name, grant in result.items() if name not in removed}
+    with_outcome = {one.version.revision for one in state.rollouts.values()}
+    for staged in state.records.keys() - with_outcome:  # it may have become active after the backup
+        if revision < staged < state.version.revision and (
+            texts := await kept_source.files_of_revision(root, staged)
+        ):
+            later = await declared_in(texts)
+            result = {name: one for name, one in result.items() if _is_within(one, later.get(name))}
+    return await anyio.to_thread.run_sync(grant_fit.uncontradicted, result, state.expanded)
+
+
+def _is_within(grant: grants.Grant, other: grants.Grant | None) -> bool:
+    return other is not None and set(grant.users) <= set(other.users) and set(grant.keys) <= set(other.keys)
+
+
+async def in_force(ctx: context.RequestContext) -> grants.Grants:
+    """Return the grants that apply now."""
+    root, cache = ctx.root, ctx.component(_Cache)
+    while cache.key != (key := (root.state.version, root.state.latest_rollout.migration)):
+        found = await _read(root)
+        if key == (root.state.version, root.state.latest_rollout.migration):
+            cache.key, cache.found = key, found
+    return cache.found
 
 
 async def granted_applications(ctx: context.RequestContext) -> frozenset[str]:
-    """Return the applications that have a grant. Only source files hold grants, so a revision without them has none."""
-    root, cache = ctx.root, ctx.component(_Cache)
-    while cache.key != (key := (root.state.version, root.state.latest_rollout.migration)):
-        found = frozenset(await _grants_in(await kept_source.current(root)))
-        if key == (root.state.version, root.state.latest_rollout.migration):
-            cache.key, cache.applications = key, found
-    return cache.applications
+    """Return the applications that have a grant."""
+    return frozenset(await in_force(ctx))
 
 
 async def granted_in_prepared_revision(ctx: context.RequestContext) -> frozenset[str]:
@@ -51,8 +92,8 @@ async def granted_in_prepared_revision(ctx: context.RequestContext) -> frozenset
         return frozenset()
     if cache.key != (revision := prepared.record.revision):
         texts = await kept_source.files_of_revision(ctx.root, revision)
-        cache.applications, cache.key = frozenset(await _grants_in(texts)), revision
-    return cache.applications
+        cache.found, cache.key = await declared_in(texts), revision
+    return frozenset(cache.found)
 
 
 async def deployable_by(ctx: context.RequestContext, person: accounts.Person) -> frozenset[str]:

@@ -31,6 +31,7 @@ from coordinator.support import wording
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it
+SOURCE_ONLY = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
 SOURCE_NOT_STORED = "only the source text differs from the active revision, and the new text cannot be stored while a rollout is in progress"
 
 
@@ -205,8 +206,7 @@ async def _compare_with_source(
         return ready
     if ctx.root.state.rollouts_in_progress and not await active_grants.differ_from(ctx, ready.texts):
         return with_warning(ready, SOURCE_NOT_STORED, "apply the document again after the rollout has ended")
-    message = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
-    return with_warning(msgspec.structs.replace(ready, has_new_source=True), message, "")
+    return with_warning(msgspec.structs.replace(ready, has_new_source=True), SOURCE_ONLY, "")
 
 
 def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:

@@ -141,7 +141,7 @@ async def _submit(
             )
         else:
             if document is None:
-                change, document = await _document_from_history(ctx, change)
+                change, document = await _document_from_history(ctx, caller, change)
             change = await _check_and_drop_base(ctx, caller, change, document)
             response = await _start_change(ctx, caller, change, document)
         if not change.dry_run:
@@ -352,7 +352,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     )
     policy.check_options(change.kind, change.options)
     if change.application:
-        change, document = await _document_from_history(ctx, change)
+        change, document = await _document_from_history(ctx, caller, change)
     else:
         document = await _load_pinned_document(ctx, change.source)
     async with section_files.locate_errors(ctx, change.application, change.source):
@@ -515,7 +515,7 @@ async def _with_default_rollback_target(
 
 
 async def _document_from_history(
-    ctx: context.RequestContext, change: request.ChangeRequest
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> tuple[request.ChangeRequest, document_source.Prepared]:
     """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""
     if change.application:
@@ -525,7 +525,7 @@ async def _document_from_history(
                 change.message or f"rollback of {change.application} to revision {change.source.revision}"
             )
             change = msgspec.structs.replace(change, message=message)
-        return change, await routing.with_section(ctx, change.application, change.source)
+        return change, await routing.with_section(ctx, caller, change.application, change.source)
     revision = change.source.revision or history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")

@@ -149,7 +149,24 @@ class World:
             if "only an administrator can end that wait" in dry_run.output + dry_run.errors:
                 return None
         result = self.tiercast(*words, given=given, quiet=quiet, token=self.team_token)
+        if result.status == NOT_ALLOWED and re.search("no (earlier )?grant for", result.errors):
+            self._check_grant_is_not_lost()
         return None if result.status == NOT_ALLOWED else result
+
+    def _check_grant_is_not_lost(self):
+        """After a restore, the team keeps a grant that the active programs and the last stored sources all have."""
+        if not any(one.kind == "restore" for one in self.records.requests):
+            return
+        history = self.tiercast("history", "--limit", "500", "-o", "json", quiet=True)
+        for one in [] if history.status else history.json()["revisions"]:
+            text = self.tiercast("show", one["version"][1], "--document", quiet=True).output
+            is_source = "grants" in (yaml.safe_load(text) or {})
+            if not (is_source or "TIERCAST_NO_NEW_PRIVILEGES" in text) or one["state"] == "prepared":
+                return
+            if is_source and one["state"] == "active":
+                return  # the grant has become active since the command
+            if is_source and one["state"] == "superseded" and one["outcome"]:
+                raise records.BrokenPromiseError("P15", "the restore has taken the team's grant away")
 
     def request(self, kind, words, wanted=None, secrets=None, **how):
         """Run a command that changes what the servers should run, and tell the checker what it asks for."""

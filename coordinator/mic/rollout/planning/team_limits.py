@@ -14,10 +14,26 @@ from collections.abc import Collection, Iterable
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import stages
-from coordinator.config import application_parts, applications, expansion, grants, model, secret_references
+from coordinator.config import (
+    application_parts,
+    applications,
+    equivalence,
+    expansion,
+    grant_fit,
+    grants,
+    model,
+    secret_references,
+)
 from coordinator.config.changes import diff
 from coordinator.domains import sso
-from coordinator.mic.config import active_grants, document_source, plan, secret_pins, section_history
+from coordinator.mic.config import (
+    active_grants,
+    document_source,
+    kept_source,
+    plan,
+    secret_pins,
+    section_history,
+)
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.restarts import pending, rotations
@@ -186,9 +202,13 @@ async def check_automatic_revert(
     """Raise `RefusedError` if the automatic revert of a section would do more than the team's own abort may do. A team
     can make its programs fail, and must not get back a grant that has been narrowed since the release.
     """
+    own, active = frozenset((ctx.track,)), await secret_pins.active_document(ctx)
     for document in documents:
         try:
-            await _changed_sections(ctx, frozenset((ctx.track,)), document)
+            if composition.all_have_sources(active):
+                await _changed_sections(ctx, own, document)
+            else:
+                await _check_compiled_roles(ctx, own, document)
         except errors.NotAllowedError:
             raise errors.RefusedError(
                 f"the earlier section of {ctx.track} does not fit its grant or the rest of the active document"
@@ -199,6 +219,8 @@ async def _check_document(
     ctx: context.RequestContext, team: context.Team, document: document_source.Prepared
 ) -> None:
     await _check_size(team, document, await _changed_sections(ctx, team.applications, document))
+    if not composition.all_have_sources(await secret_pins.active_document(ctx), document):
+        await _check_placements(ctx, team.applications, document)
     await _check_no_sso_secret(ctx, team, document)
 
 
@@ -208,12 +230,18 @@ async def _changed_sections(
     """Return the sections that a document changes. Raises `NotAllowedError` unless they are a team's `own`."""
     active = await secret_pins.active_document(ctx)
     if not composition.all_have_sources(active, document):
-        cause = "the new revision would have no source files, so its grants cannot be checked"
-        raise deploy_rules.refusal(own, cause, "apply the application's file with --app instead")
-    changed = await section_history.differing_sections(active.texts, document.texts)
-    changed |= await plan.run_in_thread_if_large(
-        document, application_parts.changed_applications, active.document, document.document
+        if not active_grants.is_recovered(ctx):
+            cause = "the new revision would have no source files, so its grants cannot be checked"
+            raise deploy_rules.refusal(own, cause, "apply the application's file with --app instead")
+        await _check_compiled_roles(ctx, own, document)
+    changed = await plan.run_in_thread_if_large(
+        document, _changed_applications, active.document, document.document, own
     )
+    if document.texts:
+        last = active.texts or await kept_source.files_of_revision(
+            ctx, await kept_source.last_active_source_revision(ctx)
+        )
+        changed |= await section_history.differing_sections(last, document.texts)
     if await composition.changes_shared_part(active, document):
         changed |= {applications.DEFAULT}
     if others := sorted(changed - ({ctx.track} if ctx.track else own)):
@@ -222,6 +250,48 @@ async def _changed_sections(
         )
         raise deploy_rules.refusal(own, f"it would also change {wording.listing(parts)}", _ASK)
     return changed
+
+
+def _changed_applications(old: model.Document, new: model.Document, own: frozenset[str]) -> frozenset[str]:
+    """Return the applications whose parts differ. Outside `own`, a mere difference in notation does not count. The active
+    document keeps its notation for as long as its source compiles to the same system.
+    """
+    changed = application_parts.changed_applications(old, new)
+    if applications.DEFAULT in changed and equivalence.same_system(
+        application_parts.merge_applications(old, new, own),
+        application_parts.merge_applications(old, new, own | {applications.DEFAULT}),
+    ):
+        return changed - {applications.DEFAULT}
+    return changed
+
+
+async def _check_compiled_roles(
+    ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
+) -> None:
+    """Raise `NotAllowedError` if a role exceeds its grant. The compiler cannot check a document that has no source."""
+    granted = await active_grants.in_force(ctx)
+
+    def check() -> None:
+        for placed in expansion.expand(document.document).roles.values():
+            if (name := applications.of_role(document.document, placed.name)) in own and (
+                parameter := grant_fit.forbidden_parameter(placed, name, granted[name])
+            ):
+                cause = f"the grant of {name} does not allow the `{parameter}` of {placed.name}"
+                raise deploy_rules.refusal(own, cause, _ASK)
+
+    if missing := own - granted.keys():
+        raise deploy_rules.refusal(own, f"the active document has no grant for {min(missing)}", _ASK)
+    await plan.run_in_thread_if_large(document, check)
+
+
+async def _check_placements(
+    ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
+) -> None:
+    """Without both sources, an added, moved or removed role cannot be told from the undoing of a change of the platform."""
+    new = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
+    if any(grant_fit.placements(ctx.state.expanded, name) != grant_fit.placements(new, name) for name in own):
+        cause = "it would add, move or remove a role, and a revision has no source files"
+        raise deploy_rules.refusal(own, cause, "ask an administrator to apply the whole document")
 
 
 async def _check_no_sso_secret(

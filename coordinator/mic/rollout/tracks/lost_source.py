@@ -4,6 +4,8 @@ Sites hold only the compiled document, so a revision that a recovery adopts from
 compiled with the shared part of another source: the last stored one, or the whole document that the user has given. Only
 the application's roles are taken from the result, so an outdated section of another application changes nothing. The
 new revision has source files again as soon as either source describes all of it.
+
+A team's section is compiled only with the last active source, because that source holds the team's grant.
 """
 
 import contextlib
@@ -13,12 +15,18 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import application_parts, equivalence, model, topology
+from coordinator.config import application_parts, equivalence, findings, model, topology
 from coordinator.config.migration import merge, role_references
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, plan, secret_pins
+from coordinator.mic.config import (
+    active_grants,
+    document_source,
+    kept_source,
+    plan,
+    secret_pins,
+)
 from coordinator.mic.migration import merging
-from coordinator.mic.request import context
+from coordinator.mic.request import context, deploy_rules
 from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Record
 
@@ -42,12 +50,64 @@ async def with_section(ctx: context.RequestContext, application: str, given: _Te
         raise _lost_error("and no other source has its servers and applications")
     current = [one for one in fitting if application not in await _outdated_applications(active, one)]
     basis = current[0] if current else fitting[-1]
+    origin = f"revision {revision}" if basis is stored else "your file"
+    return await _compile_section(ctx, application, given, (basis, origin), whole)
+
+
+async def with_section_of_team(
+    ctx: context.RequestContext, application: str, given: _Texts, *, is_upload: bool
+) -> _Prepared:
+    """Do what `with_section` does for a team's token. Raises `NotAllowedError` if the last active source is known to be
+    too old for the application.
+    """
+    active, revision = (
+        await secret_pins.active_document(ctx),
+        await kept_source.last_active_source_revision(ctx),
+    )
+    stored, cause = await _compile(ctx, await kept_source.files_of_revision(ctx, revision)), ""
+    if stored is None or not _has_same_layout(active, stored):
+        cause = "no stored source has its servers and applications"
+    elif is_upload and await _needs_shared_part_of(ctx, stored, application, given):
+        cause = f"your file gives {application} other sites or shared variables than revision {revision}"
+    if stored is None or cause:
+        cause = f"the active revision has no source files, and {cause}"
+        raise deploy_rules.refusal(
+            frozenset((application,)), cause, f"ask an administrator to {_APPLY_WHOLE}"
+        )
+    result = await _compile_section(ctx, application, given, (stored, f"revision {revision}"), None)
+    if ctx.root.state.rollouts_in_progress:  # only a change of the grants may store its text during a rollout
+        warnings = tuple(one for one in result.warnings if one.message != document_source.SOURCE_ONLY)
+        return msgspec.structs.replace(result, has_new_source=False, warnings=warnings)
+    return result
+
+
+async def _needs_shared_part_of(
+    ctx: context.RequestContext, stored: _Prepared, application: str, given: _Texts
+) -> bool:
+    """Return whether an application has changed since the `stored` source, and the shared part of the source `given`
+    would give it other roles. The stored shared part might then undo a change of the platform.
+    """
+    whole, active = await _compile(ctx, given), await secret_pins.active_document(ctx)
+    if whole is None or application not in await _outdated_applications(active, stored):
+        return False
+    compiled = await composition.with_section(ctx, stored.texts, given, application)
+    return application in await _outdated_applications(compiled, whole)
+
+
+async def _compile_section(
+    ctx: context.RequestContext,
+    application: str,
+    given: _Texts,
+    named_basis: tuple[_Prepared, str],
+    whole: _Prepared | None,
+) -> _Prepared:
+    """Compile a section with the rest of a basis. The result gets that source, or the `whole` one, if it matches."""
+    active, (basis, origin) = await secret_pins.active_document(ctx), named_basis
     compiled = await composition.with_section(ctx, basis.texts, given, application)
     result = await _with_roles_of(ctx, active, compiled, application)
     for candidate in filter(None, (compiled, whole)):
         if await merging.source_matches_document(candidate, result.document):
             return await pinning.resolve(ctx, candidate)
-    origin = f"revision {revision}" if basis is stored else "your file"
     located = tuple(warning for warning in compiled.warnings if warning.file)
     return document_source.with_warning(
         await pinning.resolve(
@@ -105,6 +165,27 @@ async def without_staged(
     return warned, repeated
 
 
+async def with_grant_warning(
+    ctx: context.RequestContext, requested: _Prepared, released: Iterable[_Prepared]
+) -> _Prepared:
+    """Warn if the `requested` document changes the grants, but none of the documents of its releases stores them."""
+    if not composition.all_have_sources(requested) or await kept_source.current(ctx):
+        return requested
+    wanted = await active_grants.declared_in(requested.texts)
+    stored = [await active_grants.declared_in(one.texts) for one in released if one.texts]
+    if wanted in (await active_grants.in_force(ctx), *stored):
+        return requested
+    finding = findings.Finding(
+        "S01",
+        "warning",
+        ("schema",),
+        "the grants in your files do not take effect, because the files cannot be stored while a release is staged; "
+        "to change the grants now, abort that release and apply the whole document again",
+    )
+    warning = await composition.locate_finding(finding, requested.texts, ())
+    return msgspec.structs.replace(requested, warnings=(*requested.warnings, warning))
+
+
 def _without_release(
     requested: model.Document, active: model.Document, release: model.Document, owners: tuple[str, ...]
 ) -> model.Document | None:
@@ -156,7 +237,11 @@ async def _with_active_sections(ctx: context.RequestContext, last: _Texts, given
         compiled = await _compile(ctx, texts)
         if compiled is not None and await _outdated_applications(active, compiled) <= {composition.SHARED}:
             return texts
-    raise _lost_error("and the sections in your file differ from the active applications")
+    if declared:
+        raise _lost_error("and the sections in your file differ from the active applications")
+    raise _lost_error(
+        "and your file lacks the sections of the applications, which no stored source has either"
+    )
 
 
 async def _compile(ctx: context.RequestContext, texts: _Texts) -> _Prepared | None:

@@ -72,6 +72,8 @@ async def parts(
     if omitted := await _omitted_staged_releases(ctx, change, requested, result):
         warnings = [await _omission_warning(requested, record) for record in omitted]
         requested = msgspec.structs.replace(requested, warnings=(*requested.warnings, *warnings))
+    if change.kind is policy.Kind.APPLY and change.application in {"", _SHARED}:
+        requested = await lost_source.with_grant_warning(ctx, requested, [one.document for one in result])
     return [_with_warnings_of(part, requested) for part in result]
 
 
@@ -638,7 +640,9 @@ async def _depends_on_joint_rollout(
 # --- a request for one application ------------------------------------------------------------------------------------
 
 
-async def with_section(ctx: context.RequestContext, application: str, source: base.Source) -> _Prepared:
+async def with_section(
+    ctx: context.RequestContext, caller: context.Caller, application: str, source: base.Source
+) -> _Prepared:
     """Return the active document with one application's section from another source. Raises `UsageError` if that source
     has no such section, `RefusedError` if no source fits the active revision, and the errors of an invalid document.
     """
@@ -661,6 +665,8 @@ async def with_section(ctx: context.RequestContext, application: str, source: ba
         origin = given[0].name if len(given) == 1 else "the document"
         origin = f"revision {source.revision}" if source.revision else origin
         raise application_sections.missing_section_error(origin, application, declared)
+    if not has_source and caller.team is not None:
+        return await lost_source.with_section_of_team(ctx, application, given, is_upload=not source.revision)
     if not has_source:
         return await lost_source.with_section(ctx, application, given)
     result = await pinning.resolve(ctx, await composition.with_section(ctx, current, given, application))

@@ -21,7 +21,9 @@ async def validate(
     if not request.application:
         return await drafts.validate(ctx, caller, request)
     try:
-        document = await routing.with_section(ctx, request.application, base.Source(files=request.files))
+        document = await routing.with_section(
+            ctx, caller, request.application, base.Source(files=request.files)
+        )
         reported = document.warnings
     except document_source.InvalidError as error:
         reported = error.findings
