@@ -78,6 +78,11 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
         return self.enabled and self.server is not None
 
     @property
+    def is_paired(self) -> bool:
+        """Return whether this is one of the two instances of a role with `standby_on`."""
+        return bool(self.lease and self.params.get("standby_on"))
+
+    @property
     def identity(self) -> names.RoleName:
         """Return the name that identifies the role's data, and that stays the same when the role is renamed."""
         return identity(self.name, self.type, self.params)
@@ -309,7 +314,7 @@ def _update_indexes(
         return None
     if any(_index_keys(roles[name]) != _index_keys(old[name]) for name in redefined):
         return None
-    if any(roles[name].lease and roles[name].params.get("standby_on") for name in resolved):
+    if any(roles[name].is_paired for name in resolved):
         return None
 
     def updated(index: Mapping[Any, Iterable[PlacedRole]], keys: set[Any]) -> Mapping[Any, Any]:
@@ -382,7 +387,7 @@ def _second_instances(
     """For each role with `standby_on`, yield the role's second instance, which runs on the server that `standby_on`
     names.
     """
-    pairs = [placed for placed in roles.values() if placed.lease and placed.params.get("standby_on")]
+    pairs = [placed for placed in roles.values() if placed.is_paired]
     sites = (
         {server: site for site, servers in document.structure.items() for server in servers} if pairs else {}
     )

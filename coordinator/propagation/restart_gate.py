@@ -57,6 +57,8 @@ class Replica(msgspec.Struct, frozen=True):
     is_in_maintenance: bool = False
     is_unassigned: bool = False
     """Whether the replica's server has joined, but is not in the active document."""
+    is_paired: bool = False
+    """Whether the role has `standby_on`, so that another replica has the same name."""
 
     def __str__(self) -> str:
         if self.is_unassigned:
@@ -121,7 +123,8 @@ class DisruptionBudget:
     """The disruption budget: which replicas are ready, at each site and in the whole system."""
 
     def __init__(self, replicas: Iterable[Replica] = ()) -> None:
-        self._replicas: dict[tuple[names.RoleName, str], Replica] = {}
+        self._replicas: dict[tuple[names.RoleName, str, str], Replica] = {}
+        """The replicas by role and set. The key of a paired replica also has its server, whereas others may move."""
         self._ready = Counter[replica_sets.Key]()
         self._down: dict[replica_sets.Key, list[Replica]] = {}
         self._offline: dict[replica_sets.Key, list[Replica]] = {}
@@ -129,7 +132,9 @@ class DisruptionBudget:
             self._add(replica)
 
     def _add(self, replica: Replica) -> None:
-        self._replicas[replica.role, replica.replica_set] = replica
+        self._replicas[replica.role, replica.replica_set, replica.server if replica.is_paired else ""] = (
+            replica
+        )
         for key in replica_sets.keys(replica.replica_set, replica.site, ""):
             if replica.health is Health.READY:
                 self._ready[key] += 1
@@ -143,7 +148,9 @@ class DisruptionBudget:
         """
         for role, name in restart.stops:
             unknown = Replica(role, name, restart.server, restart.site, Health.RESTARTING)
-            replica = self._replicas.get((role, name), unknown)
+            replica = self._replicas.get((role, name, restart.server)) or self._replicas.get(
+                (role, name, ""), unknown
+            )
             if replica.health is not Health.DOWN:
                 yield replica
 

@@ -72,14 +72,24 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
     for item in difference.servers:
         lines_by_server.setdefault(names.ServerName(item.name), []).append(f"server {item.action}")
     for change in difference.roles:
-        description = f"{change.action} {change.template or change.role}{_changed_paths_suffix(change)}"
-        for server in dict.fromkeys(
-            location.server for location in (change.old, change.new) if location is not None
-        ):
+        subject = f"{change.template or change.role}{_changed_paths_suffix(change)}"
+        for server in dict.fromkeys(location.server for location in change.locations):
+            description = f"{_action_on_server(change, server)} {subject}"
             lines = lines_by_server.setdefault(server, [])
             if description not in lines:
                 lines.append(description)
     return lines_by_server
+
+
+def _action_on_server(change: diff.RoleChange, server: names.ServerName) -> diff.RoleAction:
+    """Return the action of a role, except on a server where only its second instance starts or stops."""
+    if (change.old and change.old.server == server) or (change.new and change.new.server == server):
+        return change.action
+    if all(one.server != server for one in change.old_locations):
+        return diff.RoleAction.START
+    return (
+        change.action if any(one.server == server for one in change.new_locations) else diff.RoleAction.STOP
+    )
 
 
 def _changed_paths_suffix(change: diff.RoleChange) -> str:

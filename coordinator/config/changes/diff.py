@@ -86,6 +86,34 @@ class RoleChange(msgspec.Struct, frozen=True, gc=False):
     """The folder on the old server in which the role's data stays."""
     template: str = ""
     """The role's template in the new document, or in the old one if the role stops."""
+    old_second: Placement | msgspec.UnsetType = msgspec.UNSET
+    """Where the second instance of a role with `standby_on` has run, if the change alters or stops that instance."""
+    new_second: Placement | msgspec.UnsetType = msgspec.UNSET
+    """Where the second instance will run, if the change alters or starts that instance."""
+
+    @property
+    def old_locations(self) -> tuple[Placement, ...]:
+        """Return where the changed instances of the role run before the change."""
+        return tuple(one for one in (self.old, self.old_second) if isinstance(one, Placement))
+
+    @property
+    def new_locations(self) -> tuple[Placement, ...]:
+        """Return where the changed instances of the role run after the change."""
+        return tuple(one for one in (self.new, self.new_second) if isinstance(one, Placement))
+
+    @property
+    def locations(self) -> list[Placement]:
+        """Return where the changed instances of the role run before or after the change."""
+        candidates = self.old, self.new, self.old_second, self.new_second
+        return [one for one in candidates if isinstance(one, Placement)]
+
+    @property
+    def interrupted_locations(self) -> tuple[Placement, ...]:
+        """Return where the change stops or restarts an instance of the role."""
+        if self.action is not RoleAction.HOT:
+            return self.old_locations
+        second = self.old_second
+        return (second,) if isinstance(second, Placement) and second != self.new_second else ()
 
 
 class NodeChange(msgspec.Struct, frozen=True, gc=False):
@@ -132,10 +160,11 @@ class Difference(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def affected_servers(self) -> frozenset[names.ServerName]:
-        """Return the servers that are changed themselves, or on which a changed role runs before or afterwards."""
+        """Return the servers that are changed themselves, or on which a changed instance of a role runs before or
+        afterwards.
+        """
         servers = {names.ServerName(item.name) for item in self.servers}
-        servers.update([change.old.server for change in self.roles if change.old is not None])
-        servers.update([change.new.server for change in self.roles if change.new is not None])
+        servers.update([location.server for change in self.roles for location in change.locations])
         return frozenset(servers)
 
     def count(self, action: RoleAction) -> int:
@@ -200,6 +229,8 @@ def compare_expanded(
             )
         )
     )
+    if old.seconds or new.seconds:
+        changes = tuple(_with_second_instances(changes, old, new, hidden))
     idle = {
         name
         for one, active in ((old, before), (new, after))
@@ -260,6 +291,32 @@ def _placements(expanded: expansion.Expanded, servers: Iterable[names.ServerName
                 if not placed.second:
                     placements[placed.name] = location
     return placements
+
+
+def _with_second_instances(
+    changes: Iterable[RoleChange],
+    old: expansion.Expanded,
+    new: expansion.Expanded,
+    hidden: Mapping[names.RoleName, Mapping[str, tuple[str, str]]],
+) -> Iterator[RoleChange]:
+    """Add the placements of each second instance that changes with its role. For `hidden`, see `_Comparer`."""
+    seconds = [{one.name: one for one in side.seconds} for side in (old, new)]
+    for change in changes:
+        before, after = (one.get(change.role) for one in seconds)
+        was, becomes = _second_placement(old, before), _second_placement(new, after)
+        if (was or becomes) and (before != after or was != becomes or hidden.get(change.role)):
+            yield msgspec.structs.replace(change, old_second=was, new_second=becomes)
+        else:
+            yield change
+
+
+def _second_placement(
+    expanded: expansion.Expanded, second: expansion.PlacedRole | None
+) -> Placement | msgspec.UnsetType:
+    if second is None or second.site is None or second.server is None:
+        return msgspec.UNSET
+    nodes = topology.roles_by_node(expanded, second.server)
+    return Placement(second.site, second.server, next(node for node, roles in nodes if second in roles))
 
 
 def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:

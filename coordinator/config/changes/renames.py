@@ -47,6 +47,7 @@ def merge_renames(stored: diff.Difference) -> diff.Difference:
                     change,
                     action=diff.RoleAction.RESTART,
                     old=before.old,
+                    old_second=before.old_second,
                     changes=changes,
                     keeps=before.keeps,
                 )

@@ -132,11 +132,7 @@ def _affected_items(
     the servers to their sites, before and after the change.
     """
     for change in difference.roles:
-        yield from (
-            (location.site, f"role {change.role}")
-            for location in (change.old, change.new)
-            if location is not None
-        )
+        yield from ((location.site, f"role {change.role}") for location in change.locations)
     yield from ((names.SiteName(item.name), f"site {item.name}") for item in difference.sites)
     for item in difference.servers:
         server = names.ServerName(item.name)

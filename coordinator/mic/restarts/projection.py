@@ -147,27 +147,32 @@ def program_effects_by_server(
 ) -> dict[names.ServerName, Programs]:
     """Return what the difference between two documents does to the programs of each server."""
     result: dict[names.ServerName, dict[str, forecast.Program]] = {}
-    kept: dict[names.RoleName, str] = {}
     sides = expansion.expand(before), expansion.expand(after)
     for change in difference.roles:
         old, new = (None if location is None else location.server for location in (change.old, change.new))
-        kept[change.role] = forecast.RELOAD if change.action is diff.RoleAction.HOT else forecast.RESTART
-        actions = {old: kept[change.role]} if old == new else {old: forecast.STOP, new: forecast.START}
+        in_place = forecast.RELOAD if change.action is diff.RoleAction.HOT else forecast.RESTART
         is_certain = not _depends_on_active_instance(change, *sides)
-        for server, action in actions.items():
-            if server:
-                result.setdefault(server, {})[change.role] = forecast.Program(change.role, action, is_certain)
-    # A difference does not list the second instances of `standby_on`.
-    were, are = ({(one.server, one.name) for one in side.seconds} for side in sides)
-    for server, name in sorted(were | are):
-        if server and name in kept:
-            is_kept, programs = (server, name) in were & are, result.setdefault(server, {})
-            action = kept[name] if is_kept else forecast.START if (server, name) in are else forecast.STOP
-            changes_places = name in programs  # the first instance becomes the second, or the reverse
-            programs[name] = forecast.Program(
-                name, forecast.RESTART if changes_places else action, not changes_places
+        for server, action in _actions_by_server(old, new, in_place).items():
+            result.setdefault(server, {})[change.role] = forecast.Program(change.role, action, is_certain)
+        was, becomes = (
+            one.server if isinstance(one, diff.Placement) else None
+            for one in (change.old_second, change.new_second)
+        )
+        for server, action in _actions_by_server(was, becomes, in_place).items():
+            programs = result.setdefault(server, {})
+            changes_places = change.role in programs  # the first instance becomes the second, or the reverse
+            programs[change.role] = forecast.Program(
+                change.role, forecast.RESTART if changes_places else action, not changes_places
             )
     return {server: tuple(programs.values()) for server, programs in result.items()}
+
+
+def _actions_by_server(
+    old: names.ServerName | None, new: names.ServerName | None, in_place: str
+) -> dict[names.ServerName, str]:
+    """Return what happens on the old and the new server of one instance of a role."""
+    actions = {old: in_place} if old == new else {old: forecast.STOP, new: forecast.START}
+    return {server: action for server, action in actions.items() if server}
 
 
 def _depends_on_active_instance(

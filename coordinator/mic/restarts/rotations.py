@@ -50,13 +50,13 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
     """
     if not (servers := servers_sharing_secret(ctx, difference, has_stages=False)):
         return set()
-    view, roles, fetching = ctx.convergence, ctx.state.expanded.roles, set[names.ServerName | None]()
+    view, roles, fetching = ctx.convergence, ctx.state.expanded.roles, set[names.ServerName]()
     for change in difference.roles:
         if (role := change.placed) is not None:
             before = roles.get(change.role)
             stored = () if before is None else artifact_references.from_params(before.type, before.params)
             if set(artifact_references.from_params(role.type, role.params)).difference(stored):
-                fetching.add(role.server)
+                fetching.update(location.server for location in change.new_locations)
     entries = {server: entry for server, entry in view.targets.items() if entry.name in servers}
     sites = {
         entry.site

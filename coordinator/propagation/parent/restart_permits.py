@@ -82,7 +82,9 @@ def other_replicas(
     """Return the replicas on the other servers of the site that matter to a request, all marked as offline."""
     place = topology.placement_of(expanded.document, server)
     return tuple(
-        restart_gate.Replica(role, name, other, place.site, _Health.OFFLINE)
+        restart_gate.Replica(
+            role, name, other, place.site, _Health.OFFLINE, is_paired=expanded.roles[role].is_paired
+        )
         for name in sorted({name for _, name in request.restarts})
         for other, role in replica_sets.others_at_site(expanded, server, name)
         if place is not None

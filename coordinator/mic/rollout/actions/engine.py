@@ -357,8 +357,7 @@ def _changes_on_canaries(
     return tuple(
         one
         for one in of_staged.roles
-        if one.old
-        and one.old.server in canaries
+        if any(location.server in canaries for location in one.old_locations)
         and one.role in ctx.state.expanded.roles
         and one.role not in known
     )

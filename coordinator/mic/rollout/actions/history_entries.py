@@ -120,5 +120,5 @@ def with_first_revision(state: mic_state.State, record: rollout_record.Record) -
 
 def keeps_servers_and_placement(difference: diff.Difference) -> bool:
     servers = {item.name for item in difference.servers if item.action in {"added", "removed"}}
-    locations = (location for change in difference.roles for location in (change.old, change.new) if location)
+    locations = (location for change in difference.roles for location in change.locations)
     return not difference.templates and all(location.server in servers for location in locations)

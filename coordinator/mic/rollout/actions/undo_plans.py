@@ -107,7 +107,7 @@ async def check_freezes(
     frozen server that has never started the release.
     """
     frozen, roles = freezes.frozen_sites(ctx), undo.difference.roles
-    places = {one.role: [place for place in (one.old, one.new) if place] for one in roles} if frozen else {}
+    places = {one.role: one.locations for one in roles} if frozen else {}
     if servers := {place.server for own in places.values() for place in own if place.site in frozen}:
         expanded = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
         idle = await withdrawn_changes.servers_running_document(ctx, expanded, servers)

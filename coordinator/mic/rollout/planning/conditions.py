@@ -306,7 +306,7 @@ def _servers_relocating_data(
     changes = (
         one for one in difference.roles if departures.changes_data_directory(roles.get(one.role), one.placed)
     )
-    return {change.new.server for change in changes if change.new}
+    return {location.server for change in changes for location in change.new_locations}
 
 
 def _coordinator_change_servers(
@@ -321,9 +321,10 @@ def _coordinator_change_servers(
     if not servers or not all(_keeps_endpoint(roles.get(one.role), one.placed) for one in changes):
         return servers
     return servers - {
-        one.old.server
+        location.server
         for one in difference.roles
-        if one.old and one.action is diff.RoleAction.RESTART and roles[one.role].type not in model.CORE_TYPES
+        if one.action is diff.RoleAction.RESTART and roles[one.role].type not in model.CORE_TYPES
+        for location in one.old_locations
     }
 
 
@@ -347,14 +348,13 @@ def _servers_tied_to_moves(
         return set()
     moved, sites = (
         {one.role for one in moves},
-        {location.site for one in moves for location in (one.old, one.new) if location},
+        {location.site for one in moves for location in one.locations},
     )
     referring = {
-        change.new.server
+        location.server
         for change in difference.roles
-        if change.new
-        and change.placed
-        and not moved.isdisjoint(map(references.role_of, change.placed.references))
+        if change.placed and not moved.isdisjoint(map(references.role_of, change.placed.references))
+        for location in change.new_locations
     }
     return referring | {entry.name for entry in ctx.convergence.targets.values() if entry.site in sites}
 
@@ -383,9 +383,10 @@ def postponing_servers(ctx: context.RequestContext, difference: diff.Difference)
     """Return the servers on which a change stops or restarts a program that has `restart_when`."""
     postponing = replica_sets.postponing_roles(ctx.state.document)
     return {
-        change.old.server
+        location.server
         for change in (difference.roles if postponing else ())
-        if change.role in postponing and change.old and change.action is not diff.RoleAction.HOT
+        if change.role in postponing
+        for location in change.interrupted_locations
     }
 
 

@@ -81,6 +81,6 @@ def _replica_sets_by_server(
     for change in difference.roles:
         placed = active.roles.get(change.role)
         name = replica_sets.name_of(active, placed) if placed else change.template or f"role {change.role}"
-        for location in filter(None, (change.old, change.new)):
+        for location in change.locations:
             result[location.server] = result.get(location.server, frozenset()) | {name}
     return result

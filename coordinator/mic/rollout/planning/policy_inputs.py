@@ -116,7 +116,7 @@ def sections_in_service(
     active, result = ctx.state.expanded, {}
     for name in sorted({DEFAULT, *document.applications}) if document.applications else ():
         roles = application_changes.restrict_difference(difference, (name,), active.document, document).roles
-        servers = (location.server for one in roles for location in (one.old, one.new) if location)
+        servers = (location.server for one in roles for location in one.locations)
         if any(active.by_server.get(server) and server in document.servers for server in servers):
             result[name] = rollout_settings.of_application(document, name)
     return result

@@ -34,13 +34,10 @@ def restarts(
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
     sharing = rotations.servers_sharing_secret(ctx, difference)
     for change in difference.roles:
-        if (
-            change.action in {diff.RoleAction.RESTART, diff.RoleAction.STOP}
-            and change.old is not None
-            and change.old.server in admissions
-            and change.old.server not in sharing
-        ):
-            server = admissions[change.old.server].server_id
+        for location in () if change.action is diff.RoleAction.MOVE else change.interrupted_locations:
+            if location.server not in admissions or location.server in sharing:
+                continue
+            server = admissions[location.server].server_id
             role = expanded.roles[change.role]
             sets = _replica_sets_of(expanded, role) if by_type else (replica_sets.name_of(expanded, role),)
             by_server[server] = (*by_server.get(server, ()), *sets)
@@ -94,6 +91,7 @@ def list_replicas(
                     is_installed,
                     server in view.in_maintenance,
                     is_unassigned=server is None and name in joined,
+                    is_paired=role.is_paired,
                 )
                 for one in _replica_sets_of(expanded, role)
                 if one in sets and role.running

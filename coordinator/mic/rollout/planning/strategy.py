@@ -1,5 +1,6 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
+import itertools
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -323,9 +324,13 @@ def _servers_sharing_call(
     ctx: context.RequestContext, document: model.Document, difference: diff.Difference
 ) -> set[names.ServerName]:
     """Return the servers that must switch to a new address or port together with another application at their site."""
-    calls = windows.changed_calls(ctx.state.expanded, document, difference)
-    pairs = [(caller.server, callee.server) for caller, callee in calls if caller.site == callee.site]
-    pairs = [(first, second) for first, second in pairs if first != second]
+    seconds = {one.name: one for one in ctx.state.expanded.seconds}
+    pairs = [
+        (caller.server, callee.server)
+        for call in windows.changed_calls(ctx.state.expanded, document, difference)
+        for caller, callee in itertools.product(*((role, seconds.get(role.name, role)) for role in call))
+        if caller.site == callee.site and caller.server != callee.server
+    ]
     changed = conditions.changed_servers(difference) if pairs else set()
     return {server for pair in pairs if changed.issuperset(pair) for server in pair if server}
 

@@ -290,12 +290,7 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
     if not proposal.request.options.urgent:
         return
     view = ctx.convergence
-    changed = {
-        location.server
-        for change in proposal.plan.difference.roles
-        for location in (change.old, change.new)
-        if location
-    }
+    changed = {location.server for change in proposal.plan.difference.roles for location in change.locations}
     bound = sorted(
         view.targets[server].name
         for server, restart in pending.restarts_by_server(ctx).items()

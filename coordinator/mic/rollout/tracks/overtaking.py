@@ -108,7 +108,9 @@ def _only_adds(
     if any(change.action is not diff.RoleAction.START for change in difference.roles):
         return False
     in_service = ctx.state.expanded.by_server
-    sites = {one.new.site for one in difference.roles if one.new and in_service.get(one.new.server)}
+    sites = {
+        one.site for change in difference.roles for one in change.new_locations if in_service.get(one.server)
+    }
     if record.is_replaceable:
         return not sites
     owners = {applications.of_role(document, one.role) for one in difference.roles}

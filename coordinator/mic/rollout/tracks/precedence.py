@@ -151,7 +151,7 @@ def _needs_no_stages(
         rollout_settings.of_application(document, applications.of_role(document, one.role)) for one in changed
     ]
     has_stages = record.policy.stages or any(one.stages or one.by == "site" for one in sections)
-    return len({one.new.site for one in changed if one.new}) <= 1 or not has_stages
+    return len({location.site for one in changed for location in one.new_locations}) <= 1 or not has_stages
 
 
 async def _only_narrows(

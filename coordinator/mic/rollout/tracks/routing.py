@@ -593,7 +593,7 @@ def _takes_edited_settings(new: model.Document, group: _SectionGroup) -> bool:
     shared part. Each release is planned against the active document, so a separate one would show the former settings.
     """
     alone = group.document.document
-    sites = {place.site for one in group.difference.roles for place in (one.old, one.new) if place}
+    sites = {place.site for one in group.difference.roles for place in one.locations}
 
     def settings_in(document: model.Document, name: str) -> tuple[object, ...]:
         own = document.applications.get(name)

@@ -60,7 +60,7 @@ class Scope:
         if role in self.roles or server in self._changed_servers:
             return frozenset((server,))
         changes = filter(None, map(self.roles.get, _role_with_dependencies(expanded, role)))
-        return frozenset(change.new.server for change in changes if change.new is not None)
+        return frozenset(location.server for change in changes for location in change.new_locations)
 
     def role_keeps_revision_params(self, role: names.RoleName, active: expansion.Expanded) -> bool:
         """Return whether a role that the revision changes still has the parameters that the revision gave it."""
@@ -90,9 +90,7 @@ class Scope:
         for value, changes in self._role_changes_by_value.items():
             had, has = (any(_has_value(one, change, value) for change in changes) for one in (old, new))
             if had and not has:
-                yield frozenset(
-                    location.server for one in changes for location in (one.old, one.new) if location
-                )
+                yield frozenset(location.server for one in changes for location in one.locations)
 
     def servers_losing_values(
         self, old: expansion.Expanded, new: expansion.Expanded
@@ -103,8 +101,7 @@ class Scope:
             for value, changes in self._role_changes_by_value.items()
             for change in changes
             if _has_value(old, change, value) and not _has_value(new, change, value)
-            for location in (change.old, change.new)
-            if location
+            for location in change.locations
         }
 
     @functools.cached_property
@@ -132,7 +129,7 @@ def count_values_by_server(difference: diff.Difference) -> Counter[names.ServerN
     """Return how many values a change alters on each server. A role that starts or stops counts as one value."""
     result = Counter[names.ServerName]()
     for change in difference.roles:
-        for server in {location.server for location in (change.old, change.new) if location}:
+        for server in {location.server for location in change.locations}:
             result[server] += sum(len(_changed_list_indexes(one)) for one in change.changes) or 1
     return result
 

@@ -142,3 +142,17 @@ def test_the_fields_of_an_ack_take_precedence_over_its_message():
 def test_the_wait_of_an_older_agent_is_read_from_its_message(code, detail, reason):
     older = ack(code, detail)
     assert (restarts.awaited_revision(older), restarts.wait_reason(older)) == (5 if reason else 0, reason)
+
+
+@pytest.mark.parametrize("down", ["a1", "a2"])
+def test_the_two_instances_of_one_role_are_separate_replicas(down):
+    budget = restart_gate.DisruptionBudget(
+        restart_gate.Replica(
+            "db", "db", server, "a", Health.DOWN if server == down else Health.READY, is_paired=True
+        )
+        for server in ("a1", "a2")
+    )
+    for server in ("a1", "a2"):
+        owed = objects.RestartConditions("", 1, "")
+        verdict = budget.verdict(restart_gate.Restart(server, "a", owed, (("db", "db"),)))
+        assert isinstance(verdict, restart_gate.Wait) is (server != down)

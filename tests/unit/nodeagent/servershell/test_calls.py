@@ -136,6 +136,6 @@ def test_either_side_follows_a_switch_that_also_renames_a_role(renamed, signs_on
     ],
 )
 def test_a_second_instance_follows_but_is_not_followed(second, other):
-    """The second instance has no window unless another role of its application changes on its server."""
+    """A coordinator older than 0.7.0 gives the second instance no window."""
     assert follows(second, other, signs_on="n2", standby=second)
     assert not follows(other, second, signs_on="n2", standby=second)
