@@ -27,6 +27,10 @@ class _ValuesByDocument(dict[names.Digest, _Values]):
     """Caches the value of each `_key` in the stored documents. An offline server may run any of them."""
 
 
+class _RunningRoles(dict[names.Digest, frozenset[tuple[names.ServerName | None, names.RoleName]]]):
+    """Caches the server and the identity of each running role, so that a document is not decoded again for each site."""
+
+
 class _SecretUse(msgspec.Struct, frozen=True):
     """A version of a secret that a waiting server shares with another server of its site."""
 
@@ -123,12 +127,12 @@ def _calls_within_sites(ctx: context.RequestContext, document: expansion.Expande
     ids = (
         {entry.name: server for server, entry in ctx.convergence.targets.items()} if document.seconds else {}
     )
+    seconds = {one.name: one for one in document.seconds}
 
     def instances(side: application_calls.Side) -> Iterator[application_calls.Side]:
         yield side
-        for second in document.seconds:
-            if second.name == side.placed.name and second.server is not None and second.server in ids:
-                yield msgspec.structs.replace(side, placed=second, server=ids[second.server])
+        if (second := seconds.get(side.placed.name)) and second.server is not None and second.server in ids:
+            yield msgspec.structs.replace(side, placed=second, server=ids[second.server])
 
     for call in application_calls.in_document(ctx, document):
         if ctx.track in {side.application for side in call.sides} and call.callee.placed.running:
@@ -149,9 +153,17 @@ async def _runs_value(call: _Call, side: application_calls.Side) -> bool:
     """Return whether a side's program is known to run with the value of a call."""
     if await _value_in_revision(call, side.running) != call.value:
         return False
-    running = await _running_document(side.ctx, side.server)
-    hosted = () if running is None else running.by_server.get(side.name, ())
-    return any(one.running and one.identity == side.placed.identity for one in hosted)
+    cache, records = side.ctx.root.component(_RunningRoles), side.ctx.root.state.records
+    if (record := records.get(side.running)) is None:
+        return False
+    if record.digest not in cache:
+        if (running := await _running_document(side.ctx, side.server)) is None:
+            return False
+        hosted = itertools.chain.from_iterable(running.by_server.values())
+        if len(cache) >= application_calls.CACHED_DOCUMENTS:
+            del cache[next(iter(cache))]
+        cache[record.digest] = frozenset((one.server, one.identity) for one in hosted if one.running)
+    return (side.name, side.placed.identity) in cache[record.digest]
 
 
 def _is_canary(side: application_calls.Side) -> bool:
