@@ -48,11 +48,12 @@ def check(
 
 def indivisible_changes(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
     """Return the parts of a change that several servers must start together: moved roles and coordinators."""
+    active = ctx.state.expanded.roles  # lacks a role that a passing change adds and a staged release removes
     roles = (
         change
         for change in difference.roles
         if change.action is diff.RoleAction.MOVE
-        or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
+        or ((placed := change.placed or active.get(change.role)) and placed.type == core_params.MIC)
     )
     return diff.Difference(roles=tuple(roles))
 

@@ -316,7 +316,8 @@ def _coordinator_change_servers(
     takes its turn, unless a coordinator gets another endpoint, which all coordinators must learn together.
     """
     roles = ctx.state.expanded.roles
-    changes = [one for one in difference.roles if (one.placed or roles[one.role]).type == core_params.MIC]
+    placed = ((one, one.placed or roles.get(one.role)) for one in difference.roles)
+    changes = [one for one, role in placed if role and role.type == core_params.MIC]
     servers = changed_servers(diff.Difference(roles=tuple(changes)))
     if not servers or not all(_keeps_endpoint(roles.get(one.role), one.placed) for one in changes):
         return servers

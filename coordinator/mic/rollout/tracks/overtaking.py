@@ -354,7 +354,7 @@ async def documents_undoing_owed_release(
             )  # the separation keeps the active versions of secrets
             document, staged = [
                 await plan.run_in_thread_if_large(one, secret_pins.repeat_rotations, ctx, one, *undo)
-                for one in await separate_from_rollout(ctx, running, document, ())
+                for one in await _separate_undo(ctx, running, document)
             ]
         except merging.OverlapError as overlap:
             document, cause = None, overlap.message
@@ -363,6 +363,33 @@ async def documents_undoing_owed_release(
     pinning.require_artifacts_stored(ctx, document)
     await _check_secret_versions_exist(ctx, record, document)
     return document, staged
+
+
+async def _separate_undo(
+    ctx: context.RequestContext, record: Record, undo: _Prepared
+) -> tuple[_Prepared, _Prepared]:
+    """Return the two documents of `separate_from_rollout` for the undo of an earlier release. If the staged rollout renames
+    a role again, the role keeps that name in the rollout's document.
+    """
+    active, staged = await secret_pins.active_document(ctx), await composition.staged_document(ctx, record)
+    origins = active.document, undo.document, staged.document
+    if not (
+        superseded := await plan.run_in_thread_if_large(active, role_references.renamed_by_both, *origins)
+    ):
+        return await separate_from_rollout(ctx, record, undo, ())
+    result, overlap = await plan.run_in_thread_if_large(
+        undo, merge.merge_with_conflicts, active.document, staged.document, active.document, undo.document
+    )
+    if overlap := overlap or await plan.run_in_thread_if_large(
+        undo, _overlapping_role_values, ctx, active, staged, undo.document
+    ):
+        raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
+    flat = _with_uniform_tiercast_release(staged, role_references.without_roles(result.goal, superseded))
+    later = await _validate_and_attach_source(ctx, flat, origins, staged)
+    await merging.check_groups(ctx, undo.document, later.document)
+    later = await _with_merged_source(ctx, later, active, undo, staged)
+    now = await secret_pins.pin_secrets(ctx, undo, ())
+    return now, await plan.run_in_thread_if_large(later, _with_versions, ctx, later, now, staged, ())
 
 
 async def _check_secret_versions_exist(

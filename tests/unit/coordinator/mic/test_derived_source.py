@@ -165,3 +165,17 @@ async def test_a_file_that_lacks_the_change_of_a_migration_leaves_both_ends_a_so
     assert teams.ctx.state.latest_rollout.in_progress is None
     await checked_source(teams)
     assert teams.versions("signs") == "2 2"
+
+
+async def test_an_abort_of_a_rename_leaves_a_staged_rename_of_the_same_role_running():
+    def named(name, mode):
+        return source(name, "", "1", environment(mode), settings(shop=NIGHT))
+
+    teams = await two_teams.Teams().open(named("db", "1"))
+    revision = (await teams.change(named("store", "2"), 60))["version"][1]
+    await teams.change(named("vault", "2"), 0, **STAGED)
+    assert await abort(teams, revision=revision) == []
+    assert await checked_source(teams) == named("db", "1")
+    await teams.open_windows("shop", seconds=120)
+    assert await teams.releases() == []
+    assert yaml.safe_load(await checked_source(teams)) == yaml.safe_load(named("vault", "1"))
