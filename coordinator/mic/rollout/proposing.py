@@ -70,6 +70,7 @@ async def propose(
         passes_rollout=passes,
         is_pin_or_rotation=course.is_pin_or_rotation,
         replaces_release=course.replaces,
+        leaves_halted_release=caller.team is None and bool(_remaining_halted_releases(ctx, change)),
         joins_migration=merged is not None,
         is_irreversible=migration_plan is not None
         and any(step.final or step.action for step in migration_plan.steps),
@@ -207,6 +208,21 @@ async def _add_context_warnings(
     return msgspec.structs.replace(change_plan, warnings=warnings)
 
 
+def _remaining_halted_releases(
+    ctx: context.RequestContext, change: request.ChangeRequest
+) -> list[rollout_record.Record]:
+    """Return the active joint releases that stay paused or stopped although a change has `--replace`."""
+    result = []
+    for record in ctx.root.state.latest_rollout.unfinished if change.options.replace else ():
+        if ctx.track:
+            stays = ctx.track in (record.applications or (ctx.track,))
+        else:
+            stays = record.has_other_applications(change.applications) and not record.is_system_wide
+        if stays and record.activated and record.is_halted and not record.is_replaced:
+            result.append(record)
+    return result
+
+
 def _joint_replacement_warnings(
     ctx: context.RequestContext, change: request.ChangeRequest, change_plan: transition.Plan
 ) -> Iterator[transition.RuleWarning]:
@@ -221,18 +237,14 @@ def _joint_replacement_warnings(
         )
     if not change.options.replace:
         return
-    for record in joint.unfinished if change.application or change_plan.verdict != "unchanged" else ():
-        if ctx.track:
-            stays = ctx.track in (record.applications or (ctx.track,))
-        else:
-            stays = record.has_other_applications(change.applications) and not record.is_system_wide
-        if stays and record.activated and record.is_halted and not record.is_replaced:
-            action = "retry" if record.state is rollout_record.State.STOPPED else "resume"
-            yield transition.RuleWarning(
-                "replace",
-                f"{guards.describe(record)} is a joint release, so it stays {record.state} and holds its servers "
-                f"back; to continue it, run `tiercast rollout {action} --revision {record.first_version.revision}`",
-            )
+    is_concerned = change.application or change_plan.verdict != "unchanged"
+    for record in _remaining_halted_releases(ctx, change) if is_concerned else ():
+        action = "retry" if record.state is rollout_record.State.STOPPED else "resume"
+        yield transition.RuleWarning(
+            "replace",
+            f"{guards.describe(record)} is a joint release, so it stays {record.state} and holds its servers "
+            f"back; to continue it, run `tiercast rollout {action} --revision {record.first_version.revision}`",
+        )
     own = {change.application} if change.application else set(change.applications)
     if not ctx.track and (staged := joint.staged) is not None and staged.has_other_applications(own):
         yield transition.RuleWarning(

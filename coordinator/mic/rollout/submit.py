@@ -158,7 +158,7 @@ async def _start_change(
     """Start a change. If it must first undo an unconfirmed revision, it is checked against a preview of that undo,
     and planned again after the undo.
     """
-    parts = await routing.parts(ctx, caller, change, document)
+    parts = await _parts(ctx, caller, change, document)
     if (undo := await _undo_before(caller, parts[-1])) is None:
         return await _start_releases(ctx, caller, parts)
     guards.check_base(ctx, change, await _pinned_digest(ctx, caller, change, document))
@@ -174,6 +174,27 @@ async def _start_change(
         error.message += "; the unconfirmed change has been undone nevertheless"
         raise
     return combined_responses.applied_after_undo(undo.response, response)
+
+
+async def _parts(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+) -> list[routing.ReleasePart]:
+    """Return the releases of a change. A fix or a rollback with `--replace` is never rejected for the sake of a staged joint
+    release, so it withdraws a release that it cannot pass.
+    """
+    parts = await routing.parts(ctx, caller, change, document)
+    cannot_wait = change.options.urgent or change.options.at_once or change.is_rollback
+    for part in (one for one in parts if cannot_wait and one.change.spares_joint_release):
+        try:
+            guards.run_all(part.ctx, await proposing.propose(part.ctx, caller, part.change, part.document))
+        except request.InProgressError:
+            return await routing.parts(ctx, caller, change, document, may_withdraw_others=True)
+        except errors.TiercastError:
+            break  # the caller runs the guards again, and reports the error
+    return parts
 
 
 async def _undo_before(caller: context.Caller, part: routing.ReleasePart) -> starting.BuiltChange | None:
@@ -356,7 +377,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     else:
         document = await _load_pinned_document(ctx, change.source)
     async with section_files.locate_errors(ctx, change.application, change.source):
-        parts = await routing.parts(ctx, caller, change, document)
+        parts = await _parts(ctx, caller, change, document)
         if (undo := await _undo_before(caller, parts[-1])) is None:
             planned = await _plan_releases(ctx, caller, (change, document), parts, arguments)
         else:

@@ -238,7 +238,8 @@ def _pending_entries(
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _servers_relocating_data(ctx, change.difference)
     downloading = rotations.awaiting_downloads(ctx, change.difference)
-    is_fix = kind == restarts.URGENT and policy.respects_windows  # its entry protects it from later windows
+    # The entry of a fix protects it from later windows, and from the hold of a joint release.
+    is_fix = kind == restarts.URGENT and (policy.respects_windows or _has_halted_joint_release(ctx))
     has_conditions = policy.window or policy.keep or policy.skip_frozen or is_fix
     if not (has_conditions or postponing or relocating or downloading or earlier):
         return ()
@@ -284,6 +285,14 @@ def _pending_entries(
             )
     return pending.group_by_conditions(
         change.revision, rotations.extend_to_rotation_peers(ctx, result, earlier)
+    )
+
+
+def _has_halted_joint_release(ctx: context.RequestContext) -> bool:
+    """Return whether an active joint release stays paused or stopped for the sake of other applications."""
+    return any(
+        one.is_halted and one.activated and one.has_other_applications(ctx.applications)
+        for one in ctx.root.state.latest_rollout.unfinished
     )
 
 

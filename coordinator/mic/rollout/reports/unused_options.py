@@ -62,7 +62,7 @@ async def _waiting_changes(ctx: context.RequestContext, proposal: request.Propos
         and proposal.staged is not None
         and proposal.requested.digest != proposal.document.digest
     ):
-        result.append(_STAGED)
+        result.append(_STAGED + " and apply the whole document" * change.spares_joint_release)
     elif not is_hurried:
         views[:0] = [tracks.context_for_track(ctx, name) for name in sorted(ctx.applications)] or [ctx]
     waits = [(own, wait) for own in views if (wait := _describe_wait(own))]

@@ -84,6 +84,8 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change passes the rollout as an owed release, which can be reverted."""
     replaces_release: bool = False
     """Whether the change replaces the rollout in progress without the option `--replace`."""
+    leaves_halted_release: bool = False
+    """Whether `--replace` leaves a paused or stopped joint release in force, for the sake of other applications."""
     is_of_team: bool = False
     """Whether only the scope `deploy:NAME` allows the change."""
     overruled_teams: tuple[str, ...] = ()
@@ -375,7 +377,8 @@ def _restart_kind(given: _Inputs, *, is_gradual: bool) -> str:
         and not (given.options.urgent or given.options.skip_frozen)
     ):
         return restarts.REVERT  # only the servers that have started the undone changes restart immediately
-    return restarts.URGENT if given.options.urgent or is_immediate_rollback else ""
+    overrides_halt = given.options.at_once and given.situation.leaves_halted_release and not is_gradual
+    return restarts.URGENT if given.options.urgent or is_immediate_rollback or overrides_halt else ""
 
 
 def _respects_windows(given: _Inputs) -> bool:

@@ -57,7 +57,12 @@ class _SectionGroup(msgspec.Struct, frozen=True):
 
 
 async def parts(
-    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest, requested: _Prepared
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    requested: _Prepared,
+    *,
+    may_withdraw_others: bool = False,
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
     if (
@@ -67,7 +72,7 @@ async def parts(
     ):
         return [part]
     result = await _divide(ctx, caller, change, requested)
-    if await _would_withdraw_other_sections(ctx, change, result):
+    if not may_withdraw_others and await _would_withdraw_other_sections(ctx, change, result):
         result = await _divide(ctx, caller, _without_replace(change), requested)
     if omitted := await _omitted_staged_releases(ctx, change, requested, result):
         warnings = [await _omission_warning(requested, record) for record in omitted]

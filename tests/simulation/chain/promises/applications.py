@@ -132,9 +132,10 @@ def _drop_replace(request):
 
 def _withdraws_joint_release(request):
     """Return whether a request has taken the change of a staged joint release back, which concerns both teams. The
-    section of the signs never holds such a change alone, because no other program depends on it.
+    section of the signs never holds such a change alone, so it withdraws the release only as a fix that cannot pass.
     """
-    may_undo = request.kind == "rollback" or team_named(request.words) != teams.SIGNS
+    is_fix = not {"--now", "--urgent"}.isdisjoint(request.words)
+    may_undo = is_fix or request.kind == "rollback" or team_named(request.words) != teams.SIGNS
     return (
         may_undo
         and "--replace" in request.words

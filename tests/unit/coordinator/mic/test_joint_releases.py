@@ -206,3 +206,30 @@ async def test_the_automatic_revert_of_a_joint_release_outlasts_the_replacement_
     )
     await teams.run(620)
     assert teams.ctx.state.latest_rollout.owed == ()
+
+
+@pytest.mark.parametrize("option", ["at_once", "urgent"])
+@pytest.mark.parametrize(
+    ("staged", "auto_revert"), [("2", False), ("1", True)], ids=["overlap", "auto_revert"]
+)
+async def test_a_fix_with_replace_withdraws_a_joint_release_that_it_cannot_pass(staged, auto_revert, option):
+    teams = await system_after(source("1", staged, NIGHTLY, REGION))
+    text, options = source("1", "3", NIGHTLY), {option: True, "auto_revert": auto_revert}
+    response = await teams.change(text, application="signs", replace=True, **options)
+    assert any("so its part for shop is withdrawn too" in one for one in response["warnings"])
+    assert teams.versions("signs") == "3 3"
+    await assert_ends_on(teams, text)
+
+
+async def test_a_change_with_replace_and_now_does_not_wait_for_a_paused_joint_release():
+    teams = await two_teams.Teams().open(source("1", "1"))
+    revision = (await teams.change(source("1", "1", WATCHED, {"rollout": NIGHT}, REGION), 60))["version"][1]
+    assert (await teams.steer("pause", revision=revision))[0] == ""
+    for version in ("2", "3"):  # the second change finds the release owed
+        text = source("1", version, WATCHED, {"rollout": NIGHT}, REGION)
+        await teams.change(text, application="signs", replace=True, at_once=True)
+        await teams.open_windows("shop")
+        assert (teams.versions("signs"), teams.versions("shop", 2)) == (f"{version} {version}", "eu eu")
+    await teams.answer(base.Verb.ROLLBACK, base.Rollback(application="signs", replace=True))
+    await teams.run(6)
+    assert (teams.versions("signs"), teams.versions("shop", 2)) == ("2 2", "eu eu")
