@@ -182,12 +182,11 @@ async def _parts(
     change: request.ChangeRequest,
     document: document_source.Prepared,
 ) -> list[routing.ReleasePart]:
-    """Return the releases of a change. A fix or a rollback with `--replace` is never rejected for the sake of a staged joint
+    """Return the releases of a change. A change with `--replace` is never rejected for the sake of a staged joint
     release, so it withdraws a release that it cannot pass.
     """
     parts = await routing.parts(ctx, caller, change, document)
-    cannot_wait = change.options.urgent or change.options.at_once or change.is_rollback
-    for part in (one for one in parts if cannot_wait and one.change.spares_joint_release):
+    for part in (one for one in parts if one.change.spares_joint_release):
         try:
             guards.run_all(part.ctx, await proposing.propose(part.ctx, caller, part.change, part.document))
         except request.InProgressError:

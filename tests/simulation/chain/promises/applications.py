@@ -131,16 +131,8 @@ def _drop_replace(request):
 
 
 def _withdraws_joint_release(request):
-    """Return whether a request has taken the change of a staged joint release back, which concerns both teams. The
-    section of the signs never holds such a change alone, so it withdraws the release only as a fix that cannot pass.
-    """
-    is_fix = not {"--now", "--urgent"}.isdisjoint(request.words)
-    may_undo = is_fix or request.kind == "rollback" or team_named(request.words) != teams.SIGNS
-    return (
-        may_undo
-        and "--replace" in request.words
-        and "which is a joint release, so its part for" in request.output
-    )
+    """Return whether a request has taken the change of a staged joint release back, which concerns both teams."""
+    return "--replace" in request.words and "which is a joint release, so its part for" in request.output
 
 
 def _repeats_document_with_now(request):

@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.apitypes import applications, base
-from tests.support import two_teams
+from tests.support import granted_teams, two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
 
 pytestmark = pytest.mark.anyio
@@ -162,11 +162,36 @@ async def test_a_section_that_cannot_wait_passes_a_staged_joint_release_in_spite
     await assert_ends_on(teams, source("1", "3", NIGHTLY, REGION))
 
 
-async def test_a_section_with_stages_cannot_replace_a_staged_joint_release():
+async def test_a_section_with_stages_withdraws_a_staged_joint_release_with_a_warning():
     teams = await system_after(source("1", "1", NIGHTLY, REGION))
-    code, problem = await teams.apply(source("1", "3", NIGHTLY), application="signs", replace=True)
-    assert (code, await teams.releases()) == ("conflict", [("shop signs", "running")])
-    assert "the whole document" in problem["hint"]
+    text = source("1", "3", NIGHTLY)
+    code, problem = await teams.apply(text, application="signs")
+    assert (code, "the whole document" in problem["hint"]) == ("conflict", True)
+    request = base.Plan(source=two_teams.files(text), application="signs", replace=True)
+    assert "so its part for shop is withdrawn too" in (await teams.answer(base.Verb.PLAN, request))["text"]
+    response = await teams.change(text, application="signs", replace=True)
+    assert any("so its part for shop is withdrawn too" in one for one in response["warnings"])
+    await assert_ends_on(teams, text)
+    assert (teams.versions("signs"), teams.versions("shop", 2)) == ("3 3", "eu eu")
+
+
+async def test_a_pin_with_replace_leaves_a_staged_joint_release_running():
+    teams = await system_after(source("1", "1", NIGHTLY, REGION))
+    pin = settings(signs={"sites": {"south": {"variables": {"signs": "3"}}}})
+    await teams.change(source("1", "1", NIGHTLY, pin), application="signs", replace=True)
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    assert (teams.versions("signs"), teams.versions("shop", 2)) == ("1 3", "us us")
+
+
+@pytest.mark.parametrize("options", [{}, {"at_once": True}], ids=str)
+async def test_a_team_cannot_withdraw_a_staged_joint_release(options):
+    teams = await granted_teams.Teams().open(granted_teams.source("1", "1", NIGHTLY))
+    await teams.change(granted_teams.source("1", "1", NIGHTLY, REGION))
+    files = two_teams.files(granted_teams.section("3"))
+    await teams.refuse(
+        base.Verb.APPLY, base.Apply(source=files, application="signs", replace=True, **options)
+    )
+    assert await teams.releases() == [("shop signs", "running")]
 
 
 async def test_the_shared_section_replaces_the_joint_release_that_it_has_started():
