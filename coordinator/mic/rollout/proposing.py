@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from coordinator.config import references
 from coordinator.config.changes import transition
 from coordinator.mic.config import (
     document_source,
@@ -55,11 +56,10 @@ async def propose(
         )
     course = await _choose_course(ctx, caller, change, requested)
     document, merged = course.document, course.merged
-    restored = change.source.revision if change.is_rollback else 0
-    is_known = restored and not history.was_never_active(ctx, restored)
-    change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
+    change_plan = await planning.plan(ctx, document, caller.entry, restored=_restored_revision(ctx, change))
     rule_warnings = frozenset(change_plan.warnings)
-    change_plan = await _add_context_warnings(ctx, change, course, change_plan)
+    stopped_renames = await _stopped_renames(ctx, course, change_plan)
+    change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
@@ -97,7 +97,22 @@ async def propose(
         hurried=await pins.servers_waiting_for_pin(ctx, change),
         request_warnings=tuple(one for one in change_plan.warnings if one not in rule_warnings),
         overlaps_staged=await overtaking.rollback_overlaps_staged(ctx, change, requested),
+        stopped_renames=stopped_renames,
     )
+
+
+def _restored_revision(ctx: context.RequestContext, change: request.ChangeRequest) -> int:
+    """Return the formerly active revision to which a rollback returns, or 0."""
+    restored = change.source.revision if change.is_rollback else 0
+    return 0 if restored and history.was_never_active(ctx, restored) else restored
+
+
+async def _stopped_renames(
+    ctx: context.RequestContext, course: _Course, change_plan: transition.Plan
+) -> tuple[str, ...]:
+    if change_plan.verdict == "unchanged" or not references.may_be_in_body(course.document.body):
+        return ()
+    return await staged_renames.conflicts(ctx, course.document.document, replaces=course.replaces)
 
 
 async def _choose_course(
@@ -173,6 +188,7 @@ async def _add_context_warnings(
     change: request.ChangeRequest,
     course: _Course,
     change_plan: transition.Plan,
+    stopped_renames: tuple[str, ...],
 ) -> transition.Plan:
     """Add the warnings that depend on the history and on the servers' state."""
     if change.adopted is not None:
@@ -196,10 +212,10 @@ async def _add_context_warnings(
             *await undone.warnings(ctx, document, change_plan.difference),
             *await receiver_warnings.for_document(ctx, document.document),
         )
+    warnings += tuple(
+        transition.RuleWarning(renames.RULE, staged_renames.warning(one)) for one in stopped_renames
+    )
     if change_plan.verdict != "unchanged":
-        warnings += await staged_renames.warnings(
-            ctx, document, change_plan.difference, replaces=course.replaces
-        )
         warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (
         *await known_versions.source_warnings(ctx, document.texts),

@@ -15,6 +15,7 @@ from coordinator.mic.rollout.planning import (
     owed_releases,
     selection,
     shared_windows,
+    staged_renames,
     team_limits,
     windows,
 )
@@ -314,6 +315,9 @@ async def _abort(
     predicted = undo_notes.add_abort_note(
         ctx, await forecast.predict_for_transaction(txn), record, txn.state, source_note=txn.source_note
     )
+    if txn.state.content.digest != ctx.state.content.digest:
+        for conflict in await staged_renames.conflicts(ctx, txn.state.document):
+            predicted = undo_notes.with_note(predicted, staged_renames.warning(conflict))
     await (txn.check_team_limits() if dry_run else txn.commit())
     return predicted
 

@@ -37,7 +37,7 @@ def add_abort_note(
 ) -> forecast.Forecast:
     """Add the notes for an abort that leads to the state `after`."""
     if source_note:
-        predicted = _with_note(predicted, source_note, SOURCE)
+        predicted = with_note(predicted, source_note, SOURCE)
     if record.migration is not None:
         return predicted
     previous = ctx.state.records.get(record.previous.revision)
@@ -48,7 +48,7 @@ def add_abort_note(
     if record.activated and predicted.restarts and (untried := _unfinished_before(ctx, record)):
         text += f"; starts {_listing(ctx, untried)}, whose own rollout had not finished"
     undone = _revisions_of(record) | set(later if is_plain_return else ())
-    return _with_note(_without_undone_revisions(ctx, predicted, undone), text)
+    return with_note(_without_undone_revisions(ctx, predicted, undone), text)
 
 
 def add_withdrawal_note(
@@ -58,7 +58,7 @@ def add_withdrawal_note(
     if is_alone:
         return add_abort_note(ctx, predicted, record, ctx.state)
     predicted = _without_undone_revisions(ctx, predicted, _revisions_of(record))
-    return _with_note(predicted, f"also {_describe_undo(record)}, which is staged")
+    return with_note(predicted, f"also {_describe_undo(record)}, which is staged")
 
 
 def _describe_undo(record: Record) -> str:
@@ -140,12 +140,12 @@ def add_rollback_note(
         later, subject = [one for one in later if one in own], f"the changes to {application} in "
     predicted = _without_undone_revisions(ctx, predicted, set(later))
     if active := release_names.activated_as(ctx, restored):
-        predicted = _with_note(
+        predicted = with_note(
             predicted,
             f"revision {restored} itself was never active, and lacks the changes that passed its rollout; "
             f"to restore the release as it became active, use --to {active}",
         )
-    return _with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
+    return with_note(predicted, f"undoes {subject}{_listing(ctx, later)}") if later else predicted
 
 
 def _repeats_revision(ctx: context.RequestContext, entry: records.Rollout) -> bool:
@@ -183,5 +183,6 @@ def _describe(revision: int, author: str, message: str) -> str:
     )
 
 
-def _with_note(predicted: forecast.Forecast, text: str, kind: str = UNDO) -> forecast.Forecast:
+def with_note(predicted: forecast.Forecast, text: str, kind: str = UNDO) -> forecast.Forecast:
+    """Return a forecast with another note before its own."""
     return msgspec.structs.replace(predicted, notes=(forecast.Note(kind, text), *predicted.notes))

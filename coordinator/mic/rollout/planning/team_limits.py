@@ -56,13 +56,17 @@ _WAIT = "try again when that release has finished, or ask an administrator"
 
 
 def check_proposal(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Raise `NotAllowedError`, with the cause, if a team's change does not stay on the team's own track."""
+    """Raise `NotAllowedError`, with the cause, if a team's change leaves the team's own track or stops a rename."""
     team, joint = proposal.caller.team, ctx.root.state.latest_rollout.in_progress
     if team is None or (proposal.plan.refusals and not proposal.migration_steps):
         return  # the change rules reject the change, and they explain why
     if proposal.migration_steps:
         cause = f"the change needs a migration ({request.RuleViolationError(proposal.plan.refusals).message})"
         raise deploy_rules.refusal(team.applications, cause, _ASK)
+    if proposal.stopped_renames and not proposal.request.is_rollback:  # an undo is never blocked
+        cause = f"it {proposal.stopped_renames[0]}, and would stop that rollout"
+        hint = "apply the change with the role's new name when that rollout has finished, or ask an administrator"
+        raise deploy_rules.refusal(team.applications, cause, hint)
     if _is_own_track(ctx, team):
         return
     if others := sorted(set(proposal.applications) - team.applications):

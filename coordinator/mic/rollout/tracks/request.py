@@ -134,6 +134,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """The warnings of `plan` that do not come from the change rules, such as the one about a replaced release."""
     overlaps_staged: bool = False
     """Whether the change is a rollback that could not pass the staged rollout even with `--urgent`."""
+    stopped_renames: tuple[str, ...] = ()
+    """The staged renames that the change would stop, as `staged_renames.conflicts` describes them."""
 
     @property
     def amends_staged(self) -> bool:

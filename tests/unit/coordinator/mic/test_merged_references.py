@@ -6,13 +6,13 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator.apitypes import base, migration
+from coordinator.apitypes import base, migration, stages
 from coordinator.config import expansion
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
-from tests.support import two_teams
+from tests.support import granted_teams, two_teams
 from tests.support.two_teams import NIGHT, settings
 
 pytestmark = pytest.mark.anyio
@@ -158,3 +158,38 @@ async def test_a_migration_follows_a_rename_when_it_adopts_the_change_of_an_olde
     await merging.adopt_older_changes(ctx)
     adopted = ctx.state.latest_rollout.documents
     assert command_of(adopted.base) == command_of(adopted.goal) == ["signs", "1", NORTH]
+
+
+def granted_source(database, reference):
+    user = settings(shop={"templates": {"database": {"params": {"user": "shop"}}}}, signs=NIGHT)
+    return source(database, reference, "1", granted_teams.GRANTS, user)
+
+
+@pytest.mark.parametrize("options", [{}, {"urgent": True}, STAGED], ids=str)
+async def test_a_team_cannot_add_a_reference_that_stops_a_staged_rename(options):
+    teams = await granted_teams.Teams().open(granted_source("db", ""))
+    await teams.change(granted_source("store", ""), 2, **STAGED)
+    change = {"source": two_teams.files(granted_source("db", "db")), "application": "signs", **options}
+    assert "adds a reference to north-db" in await teams.refuse(base.Verb.APPLY, base.Apply(**change))
+    assert (await teams.send(base.Verb.PLAN, base.Plan(**change)))[0] == "not_allowed"
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    change["source"] = two_teams.files(granted_source("store", "store"))
+    await teams.succeed(base.Verb.APPLY, base.Apply(**change))
+    await teams.open_windows(*two_teams.PROGRAMS, seconds=120)
+    await assert_ends_with(teams, "north-store")
+
+
+@pytest.mark.parametrize(
+    ("verb", "undo"),
+    [
+        (base.Verb.ROLLBACK, base.Rollback(application="signs")),
+        (base.Verb.STEER, stages.Steer(action="abort", application="signs", any_kind=True)),
+    ],
+    ids=["rollback", "abort"],
+)
+async def test_the_undo_of_a_team_warns_that_it_restores_a_reference_that_stops_a_rename(verb, undo):
+    teams = await granted_teams.Teams().open(granted_source("db", "db"))
+    await teams.change(granted_source("db", ""), application="signs")
+    await teams.change(granted_source("store", ""), 2, **STAGED)
+    assert "adds a reference to north-db" in json.dumps(await teams.succeed(verb, undo))
+    assert command_of(teams.ctx.state.document) == ["signs", "1", NORTH]
