@@ -24,6 +24,7 @@ _CONTAINERS: Final = frozenset(
 )
 """The keys whose map exists only for its entries, so that a missing map equals an empty one."""
 _ROLE_LISTS: Final = re.compile(r"/structure/.*|.*/servers/[^/]+/roles")
+_GRANT_LISTS: Final = re.compile(r"/grants/[^/]+/(users|keys)")
 
 _Edit = tuple[int, int, list[str]]
 """The first line to replace, the line after the last one, and the new lines."""
@@ -108,9 +109,25 @@ def _merge_value(old: Any, one: Any, other: Any, path: str, *, other_wins: bool)
         before = [] if old is _MISSING else old
         remaining = [role for role in other if role in one or role not in before]
         return remaining + [role for role in one if role not in other and role not in before]
+    if all(isinstance(value, list) for value in present) and _GRANT_LISTS.fullmatch(path):
+        granted = _merge_grant_list(*([] if value is _MISSING else value for value in (old, one, other)))
+        if granted or path.endswith("/keys"):  # a grant needs at least one user
+            return granted
     if other_wins:
         return other
     raise _ConflictError
+
+
+def _merge_grant_list(old: list[Any], one: list[Any], other: list[Any]) -> list[Any]:
+    """Merge the users or the key prefixes of a grant, so that no entry returns that either side has removed. If both sides
+    have added or removed the same entry, `other` has revised the edit of `one`, whose other additions therefore lapse.
+    """
+    removed, added = (
+        [entry for entry in old if entry not in one],
+        [entry for entry in one if entry not in old],
+    )
+    is_revised = any(entry not in other for entry in removed) or any(entry in other for entry in added)
+    return [entry for entry in other if entry not in removed] + ([] if is_revised else added)
 
 
 def _rewritten_texts(text: str, merged: Sequence[dict[str, Any]]) -> Iterator[str]:

@@ -20,7 +20,7 @@ from coordinator.mic.migration import merging
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import composition, lost_source, pins, request, scopes
+from coordinator.mic.rollout.tracks import composition, grant_edits, lost_source, pins, request, scopes
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
@@ -79,6 +79,8 @@ async def parts(
         requested = msgspec.structs.replace(requested, warnings=(*requested.warnings, *warnings))
     if change.kind is policy.Kind.APPLY and change.application in {"", _SHARED}:
         requested = await lost_source.with_grant_warning(ctx, requested, [one.document for one in result])
+    ended = {part.ctx.track for part in result if part.change.options.replace}
+    requested = await grant_edits.with_overlap_warning(ctx, requested, ended)
     return [_with_warnings_of(part, requested) for part in result]
 
 

@@ -179,3 +179,37 @@ async def test_an_abort_of_a_rename_leaves_a_staged_rename_of_the_same_role_runn
     await teams.open_windows("shop", seconds=120)
     assert await teams.releases() == []
     assert yaml.safe_load(await checked_source(teams)) == yaml.safe_load(named("vault", "1"))
+
+
+def with_grant(users, shop="1", signs="1", mode="a"):
+    grant = {"grants": {"tills": {"users": list(users)}}}
+    return two_teams.source(shop, signs, environment(mode), grant)
+
+
+@pytest.mark.parametrize(
+    "fix", [{"mode": "b"}, {"signs": "2"}, {}], ids=["same track", "other track", "no role"]
+)
+@pytest.mark.parametrize(
+    ("staged", "urgent", "expected"),
+    [("abd", "abce", ("abce", "abde")), ("a", "ab", ("ab", "a")), ("ab", "cab", ("abc", "ab"))],
+    ids=["replaced", "narrowed twice", "reordered"],
+)
+async def test_a_grant_stays_narrowed_if_a_staged_release_and_a_fix_edit_it(staged, urgent, expected, fix):
+    async def users():
+        return "".join(sorted(yaml.safe_load(await teams.text())["grants"]["tills"]["users"]))
+
+    teams = await two_teams.Teams().open(with_grant("abc"))
+    await teams.change(with_grant(staged, "2"), 2, **STAGED)
+    response = await teams.change(with_grant(urgent, **fix), 0, urgent=True)
+    now = await users()
+    await teams.run(120)
+    assert (teams.versions("shop"), now, await users()) == ("2 2", *expected)
+    assert any("both edit the grant of tills" in one for one in response["warnings"])
+
+
+async def test_a_fix_warns_if_it_edits_a_grant_that_a_staged_release_removes():
+    teams = await two_teams.Teams().open(with_grant("ab"))
+    await teams.change(two_teams.source("2", "1", environment("a")), 2, **STAGED)
+    for users, is_edited in (("ab", False), ("a", True)):
+        response = await teams.change(with_grant(users, mode="b"), 0, urgent=True, dry_run=True)
+        assert any("both edit the grant of tills" in one for one in response["warnings"]) == is_edited
