@@ -516,6 +516,8 @@ class StatusView(msgspec.Struct, frozen=True):
     problems_count: int = 0
     compatibility_modes: tuple[str, ...] = ()
     """All compatibility modes that are on. Coordinators before 0.7.0 report only `compatibility`."""
+    lacks_source: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present if a recovery has left the active revision without its `tiercast/2` source files."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

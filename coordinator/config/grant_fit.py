@@ -1,8 +1,12 @@
 """Compares a flat document with grants, for the revisions that have no source files. The module is pure."""
 
+import re
 from collections.abc import Mapping
 
 from coordinator.config import applications, artifact_references, expansion, grants, model, secret_references
+
+_WORD = re.compile(r"[\w.]+")
+_ROLE_SETTINGS = ("enabled", "group", "node", "separate")
 
 
 def uncontradicted(declared: grants.Grants, document: expansion.Expanded) -> grants.Grants:
@@ -67,3 +71,46 @@ def placements(document: expansion.Expanded, application: str) -> Mapping[str, o
         for name, one in document.roles.items()
         if applications.of_role(document.document, name) == application
     }
+
+
+def undone_setting(
+    application: str, earlier: expansion.Expanded, active: expansion.Expanded, new: expansion.Expanded
+) -> str:
+    """Name a setting of an application's role that has changed between `earlier` and `active`, and that `new` changes
+    back, wholly or in part. Return an empty string if there is none.
+    """
+    for name in sorted(earlier.roles.keys() & active.roles.keys() & new.roles.keys()):
+        if applications.of_role(active.document, name) != application:
+            continue
+        roles = earlier.roles[name], active.roles[name], new.roles[name]
+        for values in (
+            [one.params for one in roles],
+            [{key: getattr(one, key) for key in _ROLE_SETTINGS} for one in roles],
+        ):
+            for key in sorted(set().union(*values)):
+                if _changes_back(*(one.get(key) for one in values)):
+                    return f"the `{key}` of {name}"
+    return ""
+
+
+def _changes_back(earlier: object, active: object, new: object) -> bool:
+    """A text can combine a shared value with the team's own, so a single word that returns counts too."""
+    if active in (earlier, new):
+        return False
+    if new == earlier:
+        return True
+    values = earlier, active, new
+    if all(isinstance(one, Mapping | None) for one in values):
+        maps = [one if isinstance(one, Mapping) else {} for one in values]
+        return any(_changes_back(*(one.get(key) for one in maps)) for key in set().union(*maps))
+    lists = [one for one in values if isinstance(one, list | tuple)]
+    if len(lists) == len(values) and len(set(map(len, lists))) == 1:
+        return any(map(_changes_back, *lists))
+    old_words, active_words, new_words = (set(_words(one)) for one in values)
+    return bool((old_words - active_words) & new_words)
+
+
+def _words(value: object) -> list[str]:
+    if isinstance(value, list | tuple):
+        return [word for item in value for word in _words(item)]
+    return _WORD.findall(str(value))

@@ -4,7 +4,10 @@ import msgspec
 import pytest
 import yaml
 
+from coordinator import limits
 from coordinator.apitypes import base, stages
+from coordinator.mic.backup import losses
+from coordinator.mic.rollout.actions import history_entries
 from coordinator.mic.rollout.reports import running_versions
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import keys, records
@@ -123,8 +126,10 @@ async def test_a_grant_ends_if_the_recovered_revision_shows_that_it_has_changed(
 
 
 async def test_a_rollback_cannot_bring_back_a_user_that_the_grant_has_lost():
-    teams = await restored(source("2", "1", TWO_USERS, settings(signs=template(params={"user": "spare"}))))
+    as_spare = TWO_USERS, settings(signs=template(params={"user": "spare"}))
+    teams = await restored(source("2", "1", *as_spare), backup=source("1", "0", *as_spare))
     recovered = teams.ctx.state.version.revision
+    await teams.succeed(*apply(section("2")))
     await teams.change(source("2", "2"))
     problem = await teams.refuse(Verb.ROLLBACK, base.Rollback(application="signs", to=recovered))
     assert "does not allow the `user`" in problem
@@ -167,3 +172,87 @@ async def test_pinned_secrets_and_rendered_files_fit_the_grant():
     )
     await teams.succeed(*apply(section("2", own)))
     assert both(teams) == ("2 2", "2 2")
+
+
+US = {"variables": {"region": "us"}}
+NORTH_IN_US = {"sites": {"north": {"variables": {"region": "us"}}}}
+OWN_REGION = settings(shop={"variables": {"region": "eu"}})
+"""With this change, the shared variable concerns only the signs."""
+
+
+@pytest.mark.parametrize(
+    "change", [US, NORTH_IN_US, {"sites": {"north": {"roles": {"signs": {"params": {"nice": 5}}}}}}]
+)
+async def test_a_team_cannot_undo_a_shared_value_that_is_newer_than_the_backup(change):
+    teams = await restored(source("1", "2", change))
+    assert "may be the platform's" in await teams.refuse(*apply(section("3")))
+    assert "may be the platform's" in await teams.refuse(*ROLLBACK)
+
+
+async def test_a_team_cannot_undo_a_shared_value_in_a_text_that_also_has_its_version():
+    own = template(params={"environment": {"URL": "https://{var:region}.example/{var:signs}"}})
+    own["templates"]["signs"]["params"]["command"] = ["signs", "serve"]
+    backup = source("1", "1", settings(signs=own))
+    teams = await restored(source("1", "2", US, settings(signs=own)), backup=backup)
+    assert "`environment`" in await teams.refuse(*apply(section("3", own)))
+
+
+@pytest.mark.parametrize("signs", ["1", "2"])
+async def test_a_rollback_to_the_recovered_revision_cannot_undo_a_later_shared_value(signs):
+    teams = await restored(source("2", signs))
+    recovered = teams.ctx.state.version.revision
+    await teams.change(source("2", "3", US), at_once=True)
+    problem = await teams.refuse(Verb.ROLLBACK, base.Rollback(application="signs", to=recovered))
+    assert "may be the platform's" in problem
+
+
+@pytest.mark.parametrize("options", [{"window": "22:00-05:00"}, {"stages": ("site:north", "rest")}])
+async def test_a_team_cannot_hurry_or_abort_a_shared_value_that_an_administrator_releases(options):
+    teams = await restored(source("2", "1", OWN_REGION), backup=source("1", "1", OWN_REGION))
+    await teams.change(source("2", "1", OWN_REGION, US), **options)
+    await teams.refuse(
+        Verb.STEER, stages.Steer(action="resume", now=True, any_kind=True, application="signs")
+    )
+    await teams.refuse(*ABORT)
+
+
+async def test_a_team_hurries_its_own_release_that_has_no_source():
+    teams = await restored(source("2", "1"))
+    await teams.succeed(*apply(section("3"), window="22:00-05:00", stages=("site:north", "rest")))
+    await teams.open_windows("signs", servers=("north-a",), seconds=80)
+    assert (teams.ctx.state.prepared, both(teams)) == (None, ("2 2", "3 1"))
+    await teams.succeed(*apply(section("4"), urgent=True))
+    assert both(teams) == ("2 2", "4 4")
+
+
+async def test_a_rollback_to_the_document_of_an_old_source_does_not_bring_back_its_grant():
+    teams = await restored(source("2", "1", TWO_USERS), backup=source("1", "1", TWO_USERS))
+    recovered = teams.ctx.state.version.revision
+    await teams.succeed(*apply(section("3")))
+    await teams.change(source("1", "3"), at_once=True)
+    await teams.succeed(Verb.ROLLBACK, base.Rollback(application="signs", to=recovered))
+    code, _ = await teams.send(*apply(section("4", template(params={"user": "spare"}))))
+    assert code in {"invalid", "not_allowed"}
+    await teams.succeed(*apply(section("4")))
+    assert both(teams) == ("1 1", "4 4")
+
+
+async def test_the_last_source_stays_in_the_history_while_it_holds_the_grants(monkeypatch):
+    monkeypatch.setattr(limits, "REVISIONS_KEPT", 1)
+    monkeypatch.setattr(history_entries, "APPLICATION_REVISIONS", 0)
+    teams = await restored(source("2", "1"))
+    for version in "2345":
+        await teams.succeed(*apply(section(version)))
+    assert both(teams) == ("2 2", "5 5")
+
+
+async def test_the_status_reports_the_missing_source_until_it_is_stored_again():
+    teams = await restored(source("2", "1"))
+
+    async def status():
+        await losses.find(teams.ctx)
+        return await teams.answer(Verb.STATUS, base.Status())
+
+    assert (await status())["lacks_source"]
+    await teams.change(source("2", "1"))
+    assert not (await status()).get("lacks_source")

@@ -253,6 +253,8 @@ def newer_sites(sites: Mapping[str, int]) -> str:
 def _recovery_notes(view: base.StatusView) -> Iterator[str]:
     if view.newer_sites:
         yield f"{newer_sites(view.newer_sites)}; run `tiercast recovery adopt` or `tiercast recovery overwrite`"
+    if view.lacks_source:
+        yield "source files that the coordinator lacks: those of the active revision; apply your whole document while no release is staged"
     if view.lost_secrets:
         yield f"secrets that must be set again: {', '.join(view.lost_secrets)}; run `tiercast secret put NAME`"
     if view.missing_artifacts:

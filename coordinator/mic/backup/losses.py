@@ -13,6 +13,7 @@ from coordinator.artifacts import messages, worker
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.host import logs
 from coordinator.mic.artifacts import catalogue, uploads
+from coordinator.mic.config import kept_source
 from coordinator.mic.request import context, server_requests, site_budget
 from coordinator.mic.secrets import records, revisions
 from coordinator.propagation import holdings, master, operations
@@ -37,15 +38,22 @@ class Losses:
         """The secrets whose value in the active revision is not in the store."""
         self.artifacts: dict[artifact_references.Reference, float] = {}
         """The artifacts without a record or without content, each with the time of the next attempt to fetch it."""
+        self.lacks_source = False
+        """Whether a recovery has left the active revision without the source files that an earlier revision has."""
+        self.source_checked: names.Version | None = None
         self.target: object = None
         self.referenced: frozenset[artifact_references.Reference] = frozenset()
         self.at_relays: dict[names.LinkId, frozenset[str]] = {}
 
 
 async def find(ctx: context.RequestContext) -> float:
-    """Update the lists of lost secrets and missing artifacts."""
+    """Update the lists of lost secrets and missing artifacts, and whether the source files are lost."""
     losses, known, target = ctx.component(Losses), catalogue.from_context(ctx), ctx.state.content.target
-    before = losses.secrets, tuple(losses.artifacts)
+    before = losses.secrets, tuple(losses.artifacts), losses.lacks_source
+    if losses.source_checked != (version := ctx.state.version):
+        is_lost = bool(await kept_source.revisions_replacing_lost_source(ctx))
+        losses.lacks_source = is_lost and ctx.state.latest_rollout.migration is None
+        losses.source_checked = version
     if (
         ctx.state.version.generation > 1 and losses.target is not target
     ):  # only a recovery adopts such a revision
@@ -69,7 +77,7 @@ async def find(ctx: context.RequestContext) -> float:
         )
         due = ctx.clock.monotonic() + delay_s
         losses.artifacts = {one: losses.artifacts.get(one, due) for one in sorted(missing, key=str)}
-    if before != (losses.secrets, tuple(losses.artifacts)):
+    if before != (losses.secrets, tuple(losses.artifacts), losses.lacks_source):
         ctx.views_changed()
     return CHECK_S
 

@@ -10,11 +10,9 @@ import types
 import anyio.to_thread
 
 from coordinator.config import grant_fit, grants
-from coordinator.config.reading import application_sections
 from coordinator.domains import accounts, scopes
 from coordinator.mic.config import kept_source
 from coordinator.mic.request import context
-from coordinator.mic.state import records
 
 
 class _Cache:
@@ -28,30 +26,23 @@ class _PreparedCache(_Cache):
     """The same for the prepared revision."""
 
 
-async def declared_in(texts: kept_source.Texts) -> grants.Grants:
-    """Return the grants in some files, which have none unless they are a `tiercast/2` source."""
-    if not kept_source.is_source(texts):
-        return {}
-    files = tuple((file.name, file.text) for file in texts)
-    return await anyio.to_thread.run_sync(application_sections.declared_grants, files)
-
-
 async def differ_from(ctx: context.RequestContext, texts: kept_source.Texts) -> bool:
     """Return whether a source has other grants than the current document."""
-    return await declared_in(texts) != await declared_in(await kept_source.current(ctx.root))
-
-
-def is_recovered(ctx: context.RequestContext) -> bool:
-    """Return whether the history reaches back to a recovery."""
-    return any(one.author == records.RECOVERY_AUTHOR for one in ctx.root.state.rollouts.values())
+    return await kept_source.declared_grants(texts) != await kept_source.declared_grants(
+        await kept_source.current(ctx.root)
+    )
 
 
 async def _read(root: context.RequestContext) -> grants.Grants:
     texts, state = await kept_source.current(root), root.state
-    if texts or not is_recovered(root):
-        return await declared_in(texts)
+    if texts or not kept_source.is_recovered(root):
+        return await kept_source.declared_grants(texts)
     revision = await kept_source.last_active_source_revision(root)
-    result = await declared_in(await kept_source.files_of_revision(root, revision)) if revision else {}
+    result = (
+        await kept_source.declared_grants(await kept_source.files_of_revision(root, revision))
+        if revision
+        else {}
+    )
     if not result or (earlier := await root.document(revision)) is None:
         return {}
     removed = earlier.applications.keys() - state.document.applications.keys()
@@ -61,7 +52,7 @@ async def _read(root: context.RequestContext) -> grants.Grants:
         if revision < staged < state.version.revision and (
             texts := await kept_source.files_of_revision(root, staged)
         ):
-            later = await declared_in(texts)
+            later = await kept_source.declared_grants(texts)
             result = {name: one for name, one in result.items() if _is_within(one, later.get(name))}
     return await anyio.to_thread.run_sync(grant_fit.uncontradicted, result, state.expanded)
 
@@ -92,7 +83,7 @@ async def granted_in_prepared_revision(ctx: context.RequestContext) -> frozenset
         return frozenset()
     if cache.key != (revision := prepared.record.revision):
         texts = await kept_source.files_of_revision(ctx.root, revision)
-        cache.found, cache.key = await declared_in(texts), revision
+        cache.found, cache.key = await kept_source.declared_grants(texts), revision
     return frozenset(cache.found)
 
 

@@ -7,7 +7,10 @@ source is not lost.
 
 from collections.abc import Sequence
 
-from coordinator.config import equivalence
+import anyio.to_thread
+
+from coordinator.config import equivalence, grants
+from coordinator.config.reading import application_sections
 from coordinator.mic.request import context, tracks
 from coordinator.mic.state import chunks, keys, records
 
@@ -52,7 +55,7 @@ async def files_of_revision(ctx: context.RequestContext, revision: int) -> Texts
     """Return the files that were uploaded for a revision.
 
     If the revision has no files, look for the newest earlier revision that has files and the same document. Return
-    the files of that revision if they are a `tiercast/2` source.
+    the files of that revision if they are a `tiercast/2` source, unless they would bring back earlier grants.
     """
     known = ctx.state.records
     if (texts := await _stored(ctx, revision)) or revision not in known:
@@ -60,8 +63,46 @@ async def files_of_revision(ctx: context.RequestContext, revision: int) -> Texts
     for earlier in sorted(known, reverse=True):
         is_same = earlier < revision and known[earlier].digest == known[revision].digest
         if is_same and (texts := await _stored(ctx, earlier)):
-            return texts if is_source(texts) else ()
+            return (
+                texts if is_source(texts) and not await _has_outdated_grants(ctx, earlier, revision) else ()
+            )
     return ()
+
+
+async def _has_outdated_grants(ctx: context.RequestContext, earlier: int, revision: int) -> bool:
+    """Return whether the grants have changed between two revisions. Equal documents can have different grants, and after
+    a recovery, even a team can issue a revision without files.
+    """
+    if not is_recovered(ctx) or (last := await last_active_source_revision(ctx, revision)) <= earlier:
+        return False
+    old, new = await _stored(ctx, earlier), await _stored(ctx, last)
+    return await declared_grants(old) != await declared_grants(new)
+
+
+async def declared_grants(texts: Texts) -> grants.Grants:
+    """Return the grants in some files, which have none unless they are a `tiercast/2` source."""
+    if not is_source(texts):
+        return {}
+    files = tuple((file.name, file.text) for file in texts)
+    return await anyio.to_thread.run_sync(application_sections.declared_grants, files)
+
+
+def is_recovered(ctx: context.RequestContext) -> bool:
+    """Return whether the history reaches back to a recovery."""
+    return any(one.author == records.RECOVERY_AUTHOR for one in ctx.root.state.rollouts.values())
+
+
+async def revisions_replacing_lost_source(ctx: context.RequestContext) -> frozenset[int]:
+    """Return the revisions that stand in for the source files, if a recovery has left the active revision without them:
+    the last active source, the later revisions of the backup, and the revision of the recovery.
+    """
+    root = ctx.root
+    if not is_recovered(root) or await current(root) or not (last := await last_active_source_revision(root)):
+        return frozenset()
+    entries = root.state.rollouts.values()
+    recoveries = sorted(one.version.revision for one in entries if one.author == records.RECOVERY_AUTHOR)
+    following = next((revision for revision in recoveries if revision > last), last)
+    return frozenset((*range(last, following + 1), recoveries[-1]))
 
 
 async def migration_files(ctx: context.RequestContext) -> tuple[Texts, Texts]:

@@ -2,7 +2,7 @@
 
 import anyio.to_thread
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.config import application_parts, applications, release_labels
 from coordinator.config.reading import application_sections
@@ -41,6 +41,23 @@ async def recompiled_applications(ctx: context.RequestContext, old: int, new: in
     return await plan.run_in_thread_if_large(ctx.state, application_parts.changed_applications, first, second)
 
 
+async def edits_other_sections(ctx: context.RequestContext, revision: int, application: str) -> bool:
+    """Return whether a revision changes more than an application's section, or can no longer be compared with its parent."""
+    parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
+    return not parent or bool(await edited_sections(ctx, parent, revision) - {application})
+
+
+async def may_edit_other_sections(ctx: context.RequestContext, revision: int, application: str) -> bool:
+    """Do what `edits_other_sections` does, but allow for lost sources. Without both sources, a change of a shared value
+    cannot be told from an edit of the section, unless a team's token has issued the revision.
+    """
+    if await edits_other_sections(ctx, revision, application):
+        return True
+    entries = ctx.state.rollouts.values()
+    is_of_team = any(one.is_of_team and one.version.revision == revision for one in entries)
+    return not (is_of_team or await have_sources(ctx, history.previous_revision(ctx, revision), revision))
+
+
 async def staged_release_to_undo(ctx: context.RequestContext, application: str) -> tuple[str, Record] | None:
     """Return the track and the record of an application's last release, if that release is still staged. The rollback of
     the application then withdraws the release, and leaves the active revision as it is.
@@ -63,7 +80,7 @@ async def _is_release_of(ctx: context.RequestContext, record: Record, applicatio
     if application not in (record.applications or (application,)):
         return False
     active, staged = ctx.state.version.revision, record.version.revision
-    has_sources = await _have_sources(ctx, active, staged)
+    has_sources = await have_sources(ctx, active, staged)
     if not has_sources:
         old, new = ctx.state.document, await ctx.document(staged)
         if new is None or release_labels.of_document(old) != release_labels.of_document(new):
@@ -78,7 +95,8 @@ async def _is_release_of(ctx: context.RequestContext, record: Record, applicatio
     return bool(edited) or not has_sources
 
 
-async def _have_sources(ctx: context.RequestContext, *revisions: int) -> bool:
+async def have_sources(ctx: context.RequestContext, *revisions: int) -> bool:
+    """Return whether all these revisions have `tiercast/2` source files."""
     sources = [await kept_source.files_of_revision(ctx, revision) for revision in revisions]
     return all(map(kept_source.is_source, sources))
 
@@ -98,10 +116,17 @@ async def _has_been_passed(ctx: context.RequestContext, record: Record, applicat
     )
 
 
+class _SectionComparisons(dict[tuple[names.Version, str, int], bool]):
+    """Caches `_section_changes_nothing` for the active revision, because every request for an application's history needs it."""
+
+
 async def _section_changes_nothing(ctx: context.RequestContext, application: str, revision: int) -> bool:
     """Return whether the active source is known to compile to the same document with an application's section from another
     revision. Comparing the two revisions is not enough, because a new branch or a rotation alters the application's roles too.
     """
+    cache, key = ctx.component(_SectionComparisons), (ctx.state.version, application, revision)
+    if key in cache:
+        return cache[key]
     earlier = await files_with_section(ctx, application, revision)
     current = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
     if application == applications.DEFAULT or not all(map(kept_source.is_source, (earlier, current))):
@@ -119,7 +144,10 @@ async def _section_changes_nothing(ctx: context.RequestContext, application: str
         ]
     except errors.TiercastError:  # the rollback itself reports the error
         return False
-    return first.digest == second.digest
+    for outdated in [one for one in cache if one[0] != key[0]]:
+        del cache[outdated]
+    cache[key] = first.digest == second.digest
+    return cache[key]
 
 
 async def files_with_section(

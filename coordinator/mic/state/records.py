@@ -69,6 +69,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """If this revision has passed a rollout, and `overtaken` is the outcome of that rollout, its first revision."""
     is_replaced: bool = False
     """Whether the revision's staged release was aborted because a later change replaced it."""
+    is_of_team: bool = False
+    """Whether a team's token has started the revision's release."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -37,6 +37,7 @@ async def status(
         newer_sites={},
         lost_secrets=(),
         missing_artifacts=(),
+        lacks_source=msgspec.UNSET,
     )
 
 

@@ -333,8 +333,7 @@ async def status(
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     warned, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.JobReportTable).failed_jobs(ctx.state.expanded, frozenset(wanted))
-    old_workers = _servers_with_old_workers(ctx, wanted, sites)
-    failover_state = ctx.component(failover.FailoverState)
+    failover_state, lost = ctx.component(failover.FailoverState), ctx.component(losses.Losses)
     shown = set(wanted) if only is not None or request.site else None
     groups, problems = failover_state.states(shown), tracking.current(ctx.root, shown, request.application)
     return base.StatusView(
@@ -356,8 +355,9 @@ async def status(
         low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
         newer_sites=_sites_with_newer_revision(ctx),
-        lost_secrets=ctx.component(losses.Losses).secrets,
-        missing_artifacts=tuple(one.name for one in ctx.component(losses.Losses).artifacts),
+        lacks_source=lost.lacks_source or msgspec.UNSET,
+        lost_secrets=lost.secrets,
+        missing_artifacts=tuple(one.name for one in lost.artifacts),
         programs=_count_servers_by_version(ctx, wanted, sites),
         trial=confirmation_view(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.holds_in_force(ctx)[:NAMED],
@@ -366,7 +366,7 @@ async def status(
         group_counts=dict(collections.Counter(group.state for group in groups)),
         compatibility=next(iter(compatibility_mode.active_modes(ctx)), ""),
         compatibility_modes=compatibility_mode.active_modes(ctx),
-        old_workers=tuple(old_workers[:NAMED]),
+        old_workers=tuple((old_workers := _servers_with_old_workers(ctx, wanted, sites))[:NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),
         problems_count=len(problems),

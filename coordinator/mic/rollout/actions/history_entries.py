@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from coordinator import names
 from coordinator.config.changes import diff
 from coordinator.mic.request import context, tracks
 from coordinator.mic.request import rollout as history
@@ -38,6 +39,14 @@ def needed_revisions(ctx: context.RequestContext, state: mic_state.State) -> set
     )
     needed.update(one.revision for one in effective.earlier_revisions(write_back.target_of(whole)))
     return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
+
+
+def is_of_team(ctx: context.RequestContext, caller: context.Caller | None, rollout: names.RolloutId) -> bool:
+    """Return whether a team's token has started a rollout, which may have been staged until now."""
+    staged = ctx.state.latest_rollout.staged
+    if staged is not None and staged.rollout == rollout:
+        return staged.policy.is_of_team
+    return caller is not None and caller.team is not None
 
 
 async def overwritten_untried(ctx: context.RequestContext, state: mic_state.State) -> list[records.Rollout]:

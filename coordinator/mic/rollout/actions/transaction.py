@@ -337,6 +337,7 @@ class Transaction:
                     *await plan.servers_by_revision(ctx),
                     *pending.earlier_running_revisions(ctx),
                     *history_entries.needed_revisions(ctx, self.state),
+                    *await kept_source.revisions_replacing_lost_source(ctx),
                 )
             ),
         )
@@ -437,6 +438,7 @@ class Transaction:
             request_digest=self.request_digest,
             implies_keep=bool(self.target.recent_mode),
             is_refresh=release_labels.differ_only_in_refresh(self.ctx.state.document, expanded.document),
+            is_of_team=history_entries.is_of_team(self.ctx, self.caller, rollout),
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:

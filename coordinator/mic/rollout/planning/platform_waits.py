@@ -58,16 +58,21 @@ async def foreign_releases(ctx: context.RequestContext) -> list[Record]:
 
 
 async def is_foreign(ctx: context.RequestContext, record: Record) -> bool:
-    """Return whether a release on an application's own track is foreign."""
+    """Return whether a release on an application's own track is foreign, or may be so because a source is lost."""
+    if record.changes_shared_part or record.policy.is_of_team:
+        return record.changes_shared_part
+    if not record.activated:
+        return not await section_history.have_sources(
+            ctx, ctx.state.version.revision, record.version.revision
+        )
+    return await section_history.may_edit_other_sections(ctx, record.own_revision, ctx.track)
+
+
+async def is_known_to_be_foreign(ctx: context.RequestContext, record: Record) -> bool:
+    """Do what `is_foreign` does, but do not count a lost source."""
     if record.changes_shared_part or record.policy.is_of_team or not record.activated:
         return record.changes_shared_part
-    return await _edits_other_sections(ctx, record.own_revision)
-
-
-async def _edits_other_sections(ctx: context.RequestContext, revision: int) -> bool:
-    """A revision that can no longer be compared with its parent counts as foreign."""
-    parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
-    return not parent or bool(await section_history.edited_sections(ctx, parent, revision) - {ctx.track})
+    return await section_history.edits_other_sections(ctx, record.own_revision, ctx.track)
 
 
 async def waiting_servers(ctx: context.RequestContext) -> Waits:
@@ -117,7 +122,7 @@ async def _servers_with_foreign_change(ctx: context.RequestContext, revision: in
     servers = frozenset()
     if entry is None or tracks.affects_applications(entry, ctx.applications):
         is_joint = not ctx.track or (entry is not None and len(entry.applications) > 1)
-        if is_joint or await _edits_other_sections(ctx, revision):
+        if is_joint or await section_history.may_edit_other_sections(ctx, revision, ctx.track):
             scope = await scopes.of_revision(ctx, revision)
             servers = frozenset(ctx.state.document.servers if scope is None else scope.servers)
     for pruned in [one for one in known if one.revision not in ctx.state.records]:

@@ -197,7 +197,7 @@ async def check_automatic_change(ctx: context.RequestContext, after: mic_state.S
 async def is_within_grant(ctx: context.RequestContext, record: Record) -> bool:
     """Return whether a release counts as a team's own, whoever has started it."""
     is_granted = ctx.track in await active_grants.granted_applications(ctx)
-    return is_granted and not await platform_waits.is_foreign(ctx, record)
+    return is_granted and not await platform_waits.is_known_to_be_foreign(ctx, record)
 
 
 async def check_automatic_revert(
@@ -234,7 +234,7 @@ async def _changed_sections(
     """Return the sections that a document changes. Raises `NotAllowedError` unless they are a team's `own`."""
     active = await secret_pins.active_document(ctx)
     if not composition.all_have_sources(active, document):
-        if not active_grants.is_recovered(ctx):
+        if not kept_source.is_recovered(ctx):
             cause = "the new revision would have no source files, so its grants cannot be checked"
             raise deploy_rules.refusal(own, cause, "apply the application's file with --app instead")
         await _check_compiled_roles(ctx, own, document)

@@ -9,13 +9,14 @@ A team's section is compiled only with the last active source, because that sour
 """
 
 import contextlib
+import itertools
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.config import application_parts, equivalence, findings, model, topology
+from coordinator.config import application_parts, equivalence, expansion, findings, grant_fit, model, topology
 from coordinator.config.migration import merge, role_references
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import (
@@ -24,15 +25,17 @@ from coordinator.mic.config import (
     kept_source,
     plan,
     secret_pins,
+    section_history,
 )
 from coordinator.mic.migration import merging
-from coordinator.mic.request import context, deploy_rules
+from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Record
 
 _Prepared = document_source.Prepared
 _Texts = kept_source.Texts
 _APPLY_WHOLE = "apply the whole document without --app, which stores the source files again"
+_ASK = "ask an administrator to apply the change"
 
 
 async def with_section(ctx: context.RequestContext, application: str, given: _Texts) -> _Prepared:
@@ -58,7 +61,7 @@ async def with_section_of_team(
     ctx: context.RequestContext, application: str, given: _Texts, *, is_upload: bool
 ) -> _Prepared:
     """Do what `with_section` does for a team's token. Raises `NotAllowedError` if the last active source is known to be
-    too old for the application.
+    too old for the application, or if its shared values could undo a later change of the platform.
     """
     active, revision = (
         await secret_pins.active_document(ctx),
@@ -75,10 +78,51 @@ async def with_section_of_team(
             frozenset((application,)), cause, f"ask an administrator to {_APPLY_WHOLE}"
         )
     result = await _compile_section(ctx, application, given, (stored, f"revision {revision}"), None)
+    documents = stored.document, active.document, result.document
+    undone = await plan.run_in_thread_if_large(
+        active, lambda: grant_fit.undone_setting(application, *map(expansion.expand, documents))
+    )
+    if undone and await _possible_platform_change(ctx, application, revision):
+        raise _unknown_change_error(application, f"a change of {undone} since revision {revision}")
     if ctx.root.state.rollouts_in_progress:  # only a change of the grants may store its text during a rollout
         warnings = tuple(one for one in result.warnings if one.message != document_source.SOURCE_ONLY)
         return msgspec.structs.replace(result, has_new_source=False, warnings=warnings)
     return result
+
+
+async def check_rollback_of_team(
+    ctx: context.RequestContext, caller: context.Caller, application: str, revision: int
+) -> None:
+    """Raise `NotAllowedError` if a team would take its roles from a revision without source files, and could thereby
+    start or undo a change of the platform. Those roles contain the shared values of their time.
+    """
+    changed = section_history.recompiled_applications
+    if caller.team is None or application not in await changed(ctx, revision, ctx.state.version.revision):
+        return
+    if all(one.version.revision != revision for one in tracks.history_of_applications(ctx.root.state, ())):
+        cause = f"revision {revision} has no source files, and is not known to have been active"
+        raise deploy_rules.refusal(frozenset((application,)), cause, _ASK)
+    if later := await _possible_platform_change(ctx, application, revision):
+        raise _unknown_change_error(application, f"revision {later}")
+
+
+async def _possible_platform_change(ctx: context.RequestContext, application: str, since: int) -> int:
+    """Return the newest revision after `since` that may have changed an application from outside its section, or 0."""
+    entries = tracks.history_of_applications(ctx.root.state, ())
+    revisions = {one.version.revision for one in entries if one.version.revision > since}
+    ordered = sorted({since, *revisions.intersection(ctx.state.records)}, reverse=True)
+    for later, earlier in itertools.pairwise(ordered):
+        changed = await section_history.recompiled_applications(ctx, earlier, later)
+        if application in changed and await section_history.may_edit_other_sections(ctx, later, application):
+            return later
+    return 0
+
+
+def _unknown_change_error(application: str, change: str) -> errors.NotAllowedError:
+    cause = (
+        f"a revision has no source files, and the request would undo {change}, which may be the platform's"
+    )
+    return deploy_rules.refusal(frozenset((application,)), cause, _ASK)
 
 
 async def _needs_shared_part_of(
@@ -171,8 +215,8 @@ async def with_grant_warning(
     """Warn if the `requested` document changes the grants, but none of the documents of its releases stores them."""
     if not composition.all_have_sources(requested) or await kept_source.current(ctx):
         return requested
-    wanted = await active_grants.declared_in(requested.texts)
-    stored = [await active_grants.declared_in(one.texts) for one in released if one.texts]
+    wanted = await kept_source.declared_grants(requested.texts)
+    stored = [await kept_source.declared_grants(one.texts) for one in released if one.texts]
     if wanted in (await active_grants.in_force(ctx), *stored):
         return requested
     finding = findings.Finding(

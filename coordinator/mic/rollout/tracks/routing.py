@@ -666,6 +666,7 @@ async def with_section(
             await section_history.files_with_section(ctx, application, source.revision) if has_source else ()
         )
         if not given:
+            await lost_source.check_rollback_of_team(ctx, caller, application, source.revision)
             return await lost_source.with_roles_of_revision(ctx, application, source.revision)
     declared = await composition.declared_applications(given)
     if application != _SHARED and application not in declared:
