@@ -164,10 +164,12 @@ class PendingRestart:
         *,
         is_doubtful: bool = False,
         unready: Collection[names.RoleName] = (),
+        active: Collection[names.RoleName] = (),
     ) -> None:
         """Check the conditions of the restart. `wall` is the wall-clock time, `now` is the monotonic time, and
         `failed` holds the roles that have failed on this server. `unready` adds those that are starting or degraded.
-        If `is_doubtful` is set, the time may be wrong, so no window opens.
+        `active` holds the roles whose programs are not standbys. If `is_doubtful` is set, the time may be wrong, so no
+        window opens.
 
         Once the servers have begun to restart one after another, they continue even if the window closes. However,
         if a server gets no restart permit within `GRACE_S` of its turn, it waits for the next window.
@@ -176,6 +178,7 @@ class PendingRestart:
             return
         was_set_back = wall < self._wall - SET_BACK_S
         self._wall, self._failed, self._unready, self._is_doubtful = wall, failed, unready, is_doubtful
+        self._partners.active_roles = active
         if self.schedule.lacks or (
             wall < self.schedule.frozen_until and not self._partners.any_uses_new_secret
         ):

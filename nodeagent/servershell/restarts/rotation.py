@@ -58,6 +58,8 @@ class Rotation(msgspec.Struct, frozen=True):
     """The address of each partner."""
     is_provider: bool
     """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block each other."""
+    own_successors: frozenset[names.RoleName] = frozenset()
+    """The instances on this server that become providers if they take over; see `Secret.successors`."""
 
 
 def for_switch(
@@ -72,6 +74,7 @@ def for_switch(
     Without `binds_replicas`, a secret counts only if it connects programs.
     """
     secrets, partners, is_provider = list[Secret](), dict[names.ServerName, str](), False
+    own_successors = set[names.RoleName]()
     for shared in shared_secrets.rotated_secrets(current, wanted, server):
         if not (binds_replicas or shared_secrets.needs_matching_versions(shared.users, wanted)):
             continue
@@ -92,6 +95,7 @@ def for_switch(
             for role in shared.users
             if role.lease and role not in providers and standby.name_of(role) in groups
         ]
+        own_successors.update(role.name for role in successors if role.server == server)
         secrets.append(
             Secret(
                 *shared.reference,
@@ -102,7 +106,7 @@ def for_switch(
                 tuple((role.server, role.name) for role in successors if role.server in targets),
             )
         )
-    return Rotation(tuple(secrets), partners, is_provider) if secrets else None
+    return Rotation(tuple(secrets), partners, is_provider, frozenset(own_successors)) if secrets else None
 
 
 def _standby_servers(
@@ -152,6 +156,8 @@ class Partners:
         self._waiting_since = math.inf
         """Since when this server has been waiting for nothing but its partners."""
         self._held_since: dict[names.ServerName, float] = {}
+        self.active_roles: Collection[names.RoleName] = ()
+        """The roles of this server whose programs do not run as standbys."""
 
     def set_rotation(
         self, rotation: Rotation | None, call_partners: Mapping[names.ServerName, str] | None = None
@@ -218,6 +224,10 @@ class Partners:
         """Return the providers, and the instances that have taken over from one since the change was applied."""
         return [*secret.providers, *(one for one in secret.successors if self._reported_activity(*one))]
 
+    def _runs_provider(self, rotation: Rotation) -> bool:
+        """Return whether this server runs a provider, or an instance that has taken over from one."""
+        return rotation.is_provider or not rotation.own_successors.isdisjoint(self.active_roles)
+
     @property
     def any_uses_new_secret(self) -> bool:
         """Whether a partner already uses a new version, so that this server must follow."""
@@ -229,7 +239,7 @@ class Partners:
         """Return the roles whose switch this server follows. A client follows its provider, if that responds."""
         assert self._rotation is not None
         has_provider = any(name in (self._reports or ()) for name, _ in secret.providers)
-        is_client = has_provider and not self._rotation.is_provider
+        is_client = has_provider and not self._runs_provider(self._rotation)
         return self._current_providers(secret) if is_client else secret.users
 
     @property
@@ -296,7 +306,7 @@ class Partners:
         self, rotation: Rotation, reports: Mapping[names.ServerName, Progress], now: float
     ) -> Iterator[str]:
         for secret in rotation.secrets:
-            providers = () if rotation.is_provider else {name for name, _ in secret.providers}
+            providers = () if self._runs_provider(rotation) else {name for name, _ in secret.providers}
             for name in dict.fromkeys(name for name, _ in secret.users if name in reports):
                 report, partner = reports[name], f"{name}, which shares the secret {secret.name},"
                 held_since = max(self._held_since.get(name, math.inf), self._waiting_since)

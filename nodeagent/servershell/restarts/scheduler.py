@@ -61,14 +61,17 @@ class RestartScheduler:
         roles: Iterable[messages.RoleAck],
         *,
         is_doubtful: bool = False,
-        reported: Iterable[messages.RoleAck] = (),
+        reported: Sequence[messages.RoleAck] = (),
     ) -> list[Output]:
         """Check whether the waiting revision may start. `roles` are the roles that the server's ack lists, and
         `reported` are the latest reports of all roles.
         """
         failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
         unready = {ack.role for ack in reported if not ack.serves and ack.level is not messages.Level.READY}
-        self._deferral.check_conditions(wall, now, failed, is_doubtful=is_doubtful, unready=unready)
+        active = {ack.role for ack in reported if ack.program and not ack.program.is_standby}
+        self._deferral.check_conditions(
+            wall, now, failed, is_doubtful=is_doubtful, unready=unready, active=active
+        )
         return self._advance(now)
 
     def on_stock_changed(self, event: events.StoredItemsChanged) -> list[Output]:

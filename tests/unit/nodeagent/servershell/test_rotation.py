@@ -88,6 +88,16 @@ def test_a_client_waits_for_a_database_that_still_has_the_old_password(report, i
     assert waiting("a2", report, NIGHT).is_due is is_due
 
 
+@pytest.mark.parametrize(("active", "is_due"), [({"shopa2"}, False), ({"shopa2", "dba2"}, True)])
+def test_an_instance_that_has_taken_over_does_not_wait_for_the_former_active_one(active, is_due):
+    shared = rotation.for_switch(document(OLD, has_standby=True), document(NEW, has_standby=True), "a2")
+    machine = deferral.PendingRestart()
+    machine.set_schedule(planning.Schedule(5, "22:00-05:00", "UTC", rotation=shared), 0.0)
+    machine.check_conditions(NIGHT, 0.0, active=active)
+    poll(machine, WAITING, 0.0)
+    assert machine.is_due is is_due
+
+
 def test_a_client_does_not_wait_long_for_a_database_that_waits_for_the_client():
     machine = waiting("a2", replace(WAITING, reason="keep"), NIGHT)
     assert machine.wait.reason is restarts.Reason.SECRET
