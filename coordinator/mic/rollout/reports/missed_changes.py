@@ -4,8 +4,10 @@ A later revision may concern only other sites, as a pin does, or a still later r
 The answers come from the stored documents, so they do not depend on the records of releases, which a recovery ends.
 """
 
-import collections
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from typing import TypeVar
+
+import anyio.lowlevel
 
 from coordinator import names
 from coordinator.config import release_labels
@@ -14,46 +16,85 @@ from coordinator.mic.rollout.planning import withdrawn_changes
 from coordinator.mic.rollout.tracks import scopes
 
 EXAMINED = 16  # each change costs a comparison of two documents, and a branch may be offline for months
+_BATCH = 256  # servers that are compared without yielding to other tasks
+
+_Result = TypeVar("_Result")
 
 
-class _Unaffected(dict[tuple[names.Digest, names.Digest, str], frozenset[names.ServerName]]):
-    """Caches `unaffected_servers` by the digests of the running and the active document, and by the application."""
+class _Cache(dict[tuple[object, ...], dict[names.ServerName, _Result]]):
+    """Caches a result for each server that has been examined, until another document is active."""
+
+    _active = ""
+
+    def section(self, active: names.Digest, *key: object) -> dict[names.ServerName, _Result]:
+        """Return the results for a key, to which the caller may add."""
+        if active != self._active:
+            self.clear()
+            self._active = active
+        return self.setdefault(key, {})
+
+
+class _Unaffected(_Cache[bool]):
+    """The results of `unaffected_servers`."""
+
+
+class _Missed(_Cache[tuple[int, ...]]):
+    """The results of `by_server`."""
 
 
 async def unaffected_servers(
-    ctx: context.RequestContext, application: str, revision: int
-) -> frozenset[names.ServerName]:
-    """Return the servers to which a stored revision gives the same roles of an application as the active revision."""
-    state, cache = ctx.state, ctx.component(_Unaffected)
+    ctx: context.RequestContext, application: str, revision: int, servers: Collection[names.ServerName]
+) -> set[names.ServerName]:
+    """Return the `servers` to which a stored revision gives the same roles of an application as the active revision."""
+    state, view = ctx.state, tracks.context_for_track(ctx, application)
     if revision not in state.records:
-        return frozenset()
-    if (key := (state.records[revision].digest, state.content.digest, application)) not in cache:
-        running = await health.expanded_revision(ctx, revision)
-        if running is None:
-            return frozenset()
-        view = tracks.context_for_track(ctx, application)
+        return set()
+    known = ctx.component(_Unaffected).section(
+        state.content.digest, state.records[revision].digest, application
+    )
+    unknown = [server for server in servers if server not in known]
+    if unknown and (running := await health.expanded_revision(ctx, revision)) is not None:
         is_upgrade = release_labels.current(running.document) != release_labels.current(state.document)
-        for outdated in [one for one in cache if one[1] != key[1]]:
-            del cache[outdated]
-        cache[key] = frozenset(
-            server
-            for server in (() if is_upgrade else state.document.servers.keys() & running.document.servers)
-            if withdrawn_changes.own_nodes(view, running, server)
-            == withdrawn_changes.own_nodes(view, state.expanded, server)
-        )
-    return cache[key]
+        async for server in _in_batches(unknown):
+            known[server] = (
+                not is_upgrade
+                and server in state.document.servers
+                and server in running.document.servers
+                and withdrawn_changes.own_nodes(view, running, server)
+                == withdrawn_changes.own_nodes(view, state.expanded, server)
+            )
+    return set(filter(known.get, servers))
 
 
 async def by_server(
-    ctx: context.RequestContext, application: str, revision: int, later: Sequence[int]
+    ctx: context.RequestContext,
+    application: str,
+    revision: int,
+    later: Sequence[int],
+    servers: Collection[names.ServerName],
 ) -> Mapping[names.ServerName, Sequence[int]]:
-    """For the servers that run a stored revision, return those of the `later` revisions that have set a value which the
+    """For `servers` that run a stored revision, return those of the `later` revisions that have set a value which the
     server lacks and the active document still has. `later` begins with the newest revision.
     """
-    view, result = tracks.context_for_track(ctx, application), collections.defaultdict(list)
-    if later and (running := await health.expanded_revision(ctx, revision)) is not None:
-        for change in later[:EXAMINED]:
-            if (scope := await scopes.of_revision(view, change)) is not None:
-                for server in scope.servers_losing_values(ctx.state.expanded, running):
-                    result[server].append(change)
-    return result
+    state, view, examined = ctx.state, tracks.context_for_track(ctx, application), later[:EXAMINED]
+    if not examined or revision not in state.records:
+        return {}
+    key = state.records[revision].digest, application, *examined
+    known = ctx.component(_Missed).section(state.content.digest, *key)
+    unknown = [server for server in servers if server not in known]
+    if unknown and (running := await health.expanded_revision(ctx, revision)) is not None:
+        changes = {change: await scopes.of_revision(view, change) for change in examined}
+        async for server in _in_batches(unknown):
+            known[server] = tuple(
+                change
+                for change, scope in changes.items()
+                if scope is not None and scope.server_loses_values(server, state.expanded, running)
+            )
+    return known
+
+
+async def _in_batches(servers: Sequence[names.ServerName]) -> AsyncIterator[names.ServerName]:
+    for number, server in enumerate(servers, 1):
+        if number % _BATCH == 0:
+            await anyio.lowlevel.checkpoint()
+        yield server

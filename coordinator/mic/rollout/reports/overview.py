@@ -134,7 +134,8 @@ class _ApplicationObserver:
                 if version and not self._is_wanted(version) and usage.is_stored(ctx, version, ack):
                     others[version].append((server, entry.name))
         for version, servers in others.items():
-            unaffected = await missed_changes.unaffected_servers(ctx, self._name, version.revision)
+            listed = [name for _, name in servers]
+            unaffected = await missed_changes.unaffected_servers(ctx, self._name, version.revision, listed)
             for server, name in servers:
                 if name in unaffected:
                     self._unaffected.add(server)
@@ -148,8 +149,10 @@ class _ApplicationObserver:
         changes = [one for one in self._changes if release_names.name_of(ctx, one.revision) not in listed]
         for version, servers in self._behind.items():
             later = [one.revision for one in changes if one > version]
-            missed = await missed_changes.by_server(ctx, self._name, version.revision, later)
-            for entry in filter(None, map(ctx.convergence.targets.get, servers)):
+            entries = list(filter(None, map(ctx.convergence.targets.get, servers)))
+            behind = [entry.name for entry in entries]
+            missed = await missed_changes.by_server(ctx, self._name, version.revision, later, behind)
+            for entry in entries:
                 found[entry.site].update(missed.get(entry.name, ()))
         return {site: tuple(sorted(revisions)) for site, revisions in found.items()}
 

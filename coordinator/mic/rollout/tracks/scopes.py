@@ -96,13 +96,25 @@ class Scope:
         self, old: expansion.Expanded, new: expansion.Expanded
     ) -> set[names.ServerName]:
         """Return the servers on which a role has a value of the revision in the document `old`, but not in `new`."""
-        return {
-            location.server
-            for value, changes in self._role_changes_by_value.items()
-            for change in changes
-            if _has_value(old, change, value) and not _has_value(new, change, value)
-            for location in change.locations
-        }
+        return {server for server in self._values_by_server if self.server_loses_values(server, old, new)}
+
+    def server_loses_values(
+        self, server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded
+    ) -> bool:
+        """Return whether `servers_losing_values` contains a server, without examining the other servers."""
+        return any(
+            _has_value(old, change, value) and not _has_value(new, change, value)
+            for value, change in self._values_by_server.get(server, ())
+        )
+
+    @functools.cached_property
+    def _values_by_server(self) -> Mapping[names.ServerName, Sequence[tuple[_Value, diff.RoleChange]]]:
+        result: dict[names.ServerName, list[tuple[_Value, diff.RoleChange]]] = {}
+        for value, changes in self._role_changes_by_value.items():
+            for change in changes:
+                for server in {location.server for location in change.locations}:
+                    result.setdefault(server, []).append((value, change))
+        return result
 
     @functools.cached_property
     def _role_changes_by_value(self) -> Mapping[_Value, Sequence[diff.RoleChange]]:

@@ -7,6 +7,7 @@ import pytest
 
 from coordinator import names
 from coordinator.apitypes import applications, base, stages, views
+from coordinator.mic.rollout.planning import withdrawn_changes
 from tests.support import mic_world, simulated_chain
 
 pytestmark = pytest.mark.anyio
@@ -111,3 +112,24 @@ async def test_an_offline_site_waits_only_for_the_changes_that_alter_its_roles(a
         assert shown == ("waiting", "connection", [release])
         assert (await change("2", b003="9"))[1] == shown
         assert (await change("2", b002="1", b003="9"))[1] == ("current", "", [])
+
+
+async def test_only_the_servers_that_run_an_earlier_revision_are_compared_and_only_once(
+    anyio_backend, monkeypatch
+):
+    compared, own_nodes = [], withdrawn_changes.own_nodes
+
+    def recording(ctx, expanded, server):
+        compared.append(server)
+        return own_nodes(ctx, expanded, server)
+
+    async with simulated_chain.running(3, document()) as chain:
+        chain.disconnect("b002")
+        await chain.apply(document("2"), application="shop", at_once=True)
+        chain.report()
+        monkeypatch.setattr(withdrawn_changes, "own_nodes", recording)
+        sites = await sites_of(chain, "shop")
+        assert [site for site, (state, *_) in sites.items() if state == "waiting"] == ["b002"]
+        assert set(compared) == set(chain.mic.ctx.state.document.structure["b002"])
+        compared.clear()
+        assert (await sites_of(chain, "shop"), compared) == (sites, [])
