@@ -45,14 +45,33 @@ def locked_out(records, now):
 
 
 def was_locked_out(records, stopped):
-    """Return whether the database already rejected a shop when the shop was stopped. `keep` does not protect such a shop."""
+    """Return whether the database already rejected a shop when the shop was stopped, while another server of its site was
+    offline or had failed. `keep` does not protect such a shop.
+    """
     now, password = stopped.stopped_at, stopped.settings.get("password")
     instances = (run for run in records.runs if (run.program, run.server) == ("db", stopped.database))
     is_rejected = any(
         run.activated_at <= now < run.stopped_at and run.settings.get("password") != password
         for run in instances
     )
-    return is_rejected and records.excuse("P10: whose old secret is already rejected", stopped)
+    if not (is_rejected and _lacks_healthy_partner(records, stopped)):
+        return False
+    return records.excuse("P10: whose old secret is already rejected", stopped)
+
+
+def _lacks_healthy_partner(records, stopped):
+    """Return whether a server may have been unreachable when a shop was stopped, or a program on another server had
+    failed. A program that has fallen back after a failure still counts as failed.
+    """
+    now = stopped.stopped_at
+    faults = records.disturbed(now - DOWN_S, site=stopped.site, ignoring=HARMLESS)
+    others = (run for run in records.runs if run.site == stopped.site and run.server != stopped.server)
+    latest = {run.role: run for run in others if run.started_at <= now}
+    return any(one.began_at <= now for one in faults) or any(
+        changes.has_failed(records, run) or run.started_at + SWITCH_S < min(now, run.ready_at, run.ended_at)
+        for last in latest.values()
+        for run in filter(None, (last, last.previous))
+    )
 
 
 def is_switching(records, now):
