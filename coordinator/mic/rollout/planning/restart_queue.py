@@ -260,6 +260,19 @@ class _SchedulingPass:
                     self.notes[server] = f"its restart {shortfalls[0]}"
                 return False
 
+    def _postpones_return(self, server: names.ServerId) -> bool:
+        """Return whether a canary reports that it leaves a withdrawn revision only after a window or a freeze. That
+        happens if the revision has changed none of its roles, or if its agent is older. Such a server must not use up
+        the budget in the meantime, so it stays queued until it reports that it may restart.
+        """
+        owed = self._owing[server]
+        return (
+            owed.conditions.kind == restarts.REVERT
+            and self._reasons[server] in {_Reason.WINDOW, _Reason.FREEZE}
+            and restarts.awaited_revision(self._acks[server]) >= owed.revision
+            and bool(self._without_protected_stops(server).stops)
+        )
+
     def queue(self) -> set[names.ServerId]:
         """Let as many servers restart as `keep` allows, and return the others. Standbys go before active instances, and
         servers that are removed or lose a replica go last.
@@ -287,7 +300,7 @@ class _SchedulingPass:
 
         for server in sorted(self._due, key=position):
             restart, revision = self._restarts[server], self._owing[server].revision
-            if self._must_wait(server):
+            if self._postpones_return(server) or self._must_wait(server):
                 queued.add(server)
                 continue
             self._spend(server)
