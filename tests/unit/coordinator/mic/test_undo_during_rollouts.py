@@ -229,12 +229,15 @@ async def test_a_rollback_withdraws_only_a_staged_joint_release(options):
     assert (both(teams), teams.versions("signs", 2), await teams.releases()) == (("2 2", "2 2"), "eu eu", [])
 
 
-async def test_a_staged_change_of_a_shared_value_is_not_the_last_release_of_an_application():
+@pytest.mark.parametrize("option", ["replace", "urgent"])
+async def test_a_staged_change_of_a_shared_value_is_not_the_last_release_of_an_application(option):
     teams = await teams_at_version_2()
     await teams.change(source("2", "2", STAGED, REGION), 4)
-    response = (await roll_back(teams, "shop", replace=True, dry_run=True))[1]
-    assert [note.startswith("also undoes") for note in undo_notes(response)] == [False, True]
-    assert (await roll_back(teams, "shop", urgent=True))[0] == ""
+    code, response = await roll_back(teams, "shop", **{option: True})
+    assert (code, [note.startswith("undoes the changes to shop") for note in undo_notes(response)]) == (
+        "",
+        [True],
+    )
     assert (both(teams), teams.versions("signs", 2)) == (("1 1", "2 2"), "us eu")
 
 
