@@ -5,7 +5,7 @@ from collections.abc import Collection
 import msgspec
 
 from coordinator.config import findings
-from coordinator.mic.config import active_grants, document_source, kept_source
+from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout.tracks import composition
 from coordinator.support import wording
@@ -33,7 +33,7 @@ async def with_overlap_warning(
     versions = (*ends, requested.texts)
     if not all(map(kept_source.is_source, versions)):
         return requested
-    before, after, new = [await active_grants.declared_in(texts) for texts in versions]
+    before, after, new = [await kept_source.declared_grants(texts) for texts in versions]
     names = sorted(
         name
         for name in {*before, *after}
