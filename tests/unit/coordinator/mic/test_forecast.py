@@ -102,7 +102,7 @@ async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chai
     await chain.change(document("v2", change=with_shops(a="fix")), 20, urgent=True)
     text = (await plan(chain, document("v2", change=with_shops(a="fix", b="fix")), urgent=True))["text"]
     assert "the staged rollout of revision 3 continues, and includes this change" in text
-    assert "if a server fails before it has been healthy for 1.0 s, revision 3 is reverted" in text
+    assert "the rollout of revision 3 keeps its own automatic revert" in text
 
 
 async def test_a_plain_rollback_of_a_hotfix_counts_the_other_sites(waiting):
