@@ -4,12 +4,12 @@ The server agents enforce this too (`servershell.restarts.rotation`). The coordi
 conditions in advance, so that the forecast, the stages and the status include them.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import artifact_references, expansion, secret_references, shared_secrets
+from coordinator.config import artifact_references, expansion, secret_references, shared_secrets, topology
 from coordinator.config.changes import diff
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
@@ -88,6 +88,31 @@ def _owing_rotation_by_site(
         if entry.name in servers:
             by_site.setdefault(entry.site, set()).add(entry.name)
     return list(by_site.values())
+
+
+def joining_servers(
+    ctx: context.RequestContext, difference: diff.Difference, earlier: Sequence[pending.PendingChange]
+) -> dict[names.ServerName, str]:
+    """Return the servers on which a change adds a user of a secret, while other users at the site still owe a rotation.
+    The new user gets the newest version, so it must not start before them. Each server maps to the window of those users.
+    """
+    active, result = ctx.state.expanded, dict[names.ServerName, str]()
+    added = [one.placed for one in difference.roles if one.action is diff.RoleAction.START and one.placed]
+    groups = _owing_rotation_by_site(ctx, earlier) if added else ()
+    sites = topology.site_by_server(active.document) if groups else {}
+    owing = {sites.get(min(group)): group for group in groups}
+    for role in added:
+        group = owing.get(role.site, set())
+        if role.server is None or role.server in group:
+            continue
+        own = {one.name for one in secret_references.of_params(role.params)}
+        for partner in sorted(group):
+            if any(one.name in own for one in secret_references.of_server(active, partner)):
+                owed = (one.change.conditions for one in earlier if partner in one.servers)
+                conditions = restarts.combine_conditions(owed)
+                result[role.server] = conditions.period if conditions else ""
+                break
+    return result
 
 
 def servers_pulled_into_rotation(

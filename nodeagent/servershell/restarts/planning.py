@@ -132,7 +132,10 @@ def schedule(
     facts = restart_gate.situation(window, owed, own.server_id, sites, document)
     shared = rotations.for_switch(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
     rotation = None if owed.overdue else shared
-    if not (is_in_use or facts.frozen_until or rotation) or not affects(current, wanted, own.name):
+    # A server without roles may already run the revision of a rotation for which the rest of its site is waiting.
+    joins_rotation = owed.rotates and topology.placement_of(current.document, own.name) is not None
+    may_wait = is_in_use or facts.frozen_until or rotation or joins_rotation
+    if not may_wait or not affects(current, wanted, own.name):
         return None
     changing = replica_sets.changing_roles(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
@@ -201,7 +204,7 @@ def _with_turn_and_permit(
         is_cleared=switch.own.server_id in (restart_policy.cleared or ()) and not is_cut_off,
     )
     can_ask = relays or is_cut_off or planned.rotation
-    if not can_ask or (permit := _permit_request(owed, switch, changing)) is None:
+    if not can_ask or (permit := _permit_request(owed, switch, changing, planned.rotation)) is None:
         return planned
     # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
     is_uncertain = planned.is_cleared or (restart_policy.cleared is None and not is_cut_off)
@@ -281,19 +284,39 @@ def _has_second_instance(expanded: expansion.Expanded, role: names.RoleName) -> 
     return any(second.name == role for second in expanded.seconds)
 
 
+def _added_standbys(
+    switch: Switch, rotation: rotations.Rotation | None
+) -> set[tuple[names.ServerName, names.RoleName]]:
+    """Return the instances of a standby set that a switch adds with a new version of a shared secret. They cannot
+    replicate, and so cannot become ready, until the active instance has that version too.
+    """
+    current, wanted = switch.current, switch.wanted
+    return {
+        (server, role)
+        for secret in (rotation.secrets if rotation else ())
+        for server, role in secret.users
+        if wanted.roles[role].lease
+        and not any(one.lease or one.name == role for one in current.by_server.get(server, ()))
+    }
+
+
 def _permit_request(
-    owed: objects.RestartConditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
+    owed: objects.RestartConditions,
+    switch: Switch,
+    changing: tuple[tuple[names.RoleName, str], ...],
+    rotation: rotations.Rotation | None,
 ) -> restart_permits.Request | None:
     """Return the request for a restart permit that this server must send to its site relay. Return None if no
     permit is needed, for example because the restarting roles have no other replica at the site.
     """
-    own, wanted = switch.own, switch.wanted
+    own, wanted, unready = switch.own, switch.wanted, _added_standbys(switch, rotation)
     shared = tuple(
         (role, name)
         for role, name in changing
         if any(
             other != role or _has_second_instance(wanted, role)
-            for _, other in replica_sets.others_at_site(wanted, own.name, name)
+            for server, other in replica_sets.others_at_site(wanted, own.name, name)
+            if (server, other) not in unready
         )
     )
     if not shared:

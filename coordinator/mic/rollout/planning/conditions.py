@@ -243,45 +243,45 @@ def _pending_entries(
     has_conditions = policy.window or policy.keep or policy.skip_frozen or is_fix
     if not (has_conditions or postponing or relocating or downloading or earlier):
         return ()
-    servers = _affected(ctx, change)
+    joining = rotations.joining_servers(ctx, change.difference, earlier)
+    servers = _affected(ctx, change, joining)
     sharing = rotations.servers_sharing_secret(ctx, change.difference, has_stages=bool(policy.stages))
     in_turn = _restarting_in_turn(ctx, change, servers, sharing, is_active=is_active)
     simultaneous, bound = _coupled_servers(ctx, whole, policy)
     coordinators = _coordinator_change_servers(ctx, change.difference)
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
-    result, overdue = {}, kind == restarts.REVERT and policy.forced
+    result, is_planned = {}, kind == restarts.PLANNED and not (policy.forced or change.is_opened)
     sites = {ctx.convergence.targets[server].site for server in servers}
     periods = {site: _window_for_site(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.convergence.targets[server]
         is_at_once = entry.name in coordinators or (policy.forced and not policy.keep)
         keep, keep_per = (policy.keep if server in in_turn and not is_at_once else 0), policy.keep_per
-        if entry.name in bound and not is_at_once and (owed := pending.restart_of(ctx, server)):
-            # `together` replaces the `keep` of earlier changes, which a move must not lower.
-            keep, keep_per = max(
-                (keep, keep_per), (owed.conditions.keep, owed.conditions.keep_per), key=lambda one: one[0]
-            )
+        owed = pending.restart_of(ctx, server) if entry.name in bound and not is_at_once else None
+        # `together` replaces the `keep` of earlier changes, which a move must not lower.
+        if owed is not None and owed.conditions.keep > keep:
+            keep, keep_per = owed.conditions.keep, owed.conditions.keep_per
         keep = max(keep, 1) if entry.name in relocating else keep
+        period = periods[entry.site] or (joining.get(entry.name, "") if is_planned else "")
         if (
-            periods[entry.site]
+            period
             or keep
             or is_fix
             or entry.site in frozen
-            or (entry.name in downloading and entry.name not in simultaneous)
-            or (entry.name in postponing and entry.name not in simultaneous)
+            or ((entry.name in downloading or entry.name in postponing) and entry.name not in simultaneous)
             or (entry.name in overriding and kind != restarts.PLANNED)
         ):
             result[entry.name] = objects.RestartConditions(
-                periods[entry.site],
+                period,
                 keep,
                 keep_per,
                 kind,
                 together=is_at_once or entry.name in bound,
                 forced=policy.forced or change.is_opened or entry.name in simultaneous,
-                overdue=overdue,
+                overdue=kind == restarts.REVERT and policy.forced,
                 ignores_offline=server in change.last_replicas,
-                rotates=entry.name in sharing,
+                rotates=entry.name in sharing or entry.name in joining,
             )
     return pending.group_by_conditions(
         change.revision, rotations.extend_to_rotation_peers(ctx, result, earlier)
@@ -369,9 +369,11 @@ def _servers_tied_to_moves(
     return referring | {entry.name for entry in ctx.convergence.targets.values() if entry.site in sites}
 
 
-def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:
-    """Return the servers that run a role, that the change affects, and that have not started the change. A server that
-    is not enrolled counts only if it replaces another machine.
+def _affected(
+    ctx: context.RequestContext, change: Change, joining: Collection[names.ServerName] = ()
+) -> list[names.ServerId]:
+    """Return the servers that run a role or are `joining` a rotation, that the change affects, and that have not started
+    the change. A server that is not enrolled counts only if it replaces another machine.
     """
     changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
     return [
@@ -379,7 +381,12 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
         for server, entry in ctx.convergence.targets.items()
         if entry.name in changed
         and (membership.is_enrolled(server) or pending.last_version(ctx, server))
-        and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
+        and (
+            running.get(entry.name)
+            or entry.name in joining
+            or change.policy.skip_frozen
+            or pending.restart_of(ctx, server)
+        )
         and pending.running_revision(ctx, server) < change.revision
     ]
 
