@@ -6,6 +6,7 @@ address that it was given, and has the password of that database.
 
 import math
 
+from tests.simulation.chain import teams
 from tests.simulation.chain.promises import changes
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -60,13 +61,14 @@ def was_locked_out(records, stopped):
 
 
 def _lacks_healthy_partner(records, stopped):
-    """Return whether a server may have been unreachable when a shop was stopped, or a program on another server had
-    failed. A program that has fallen back after a failure still counts as failed.
+    """Return whether a server may have been unreachable when a shop was stopped, or a program of the shop's team had
+    failed on another server. A program that has fallen back after a failure still counts as failed.
     """
-    now = stopped.stopped_at
+    now, records = stopped.stopped_at, records.unrestricted or records
     faults = records.disturbed(now - DOWN_S, site=stopped.site, ignoring=HARMLESS)
     others = (run for run in records.runs if run.site == stopped.site and run.server != stopped.server)
-    latest = {run.role: run for run in others if run.started_at <= now}
+    own = (run for run in others if teams.of_program(run.program) == teams.SHOP)
+    latest = {run.role: run for run in own if run.started_at <= now}
     return any(one.began_at <= now for one in faults) or any(
         changes.has_failed(records, run) or run.started_at + SWITCH_S < min(now, run.ready_at, run.ended_at)
         for last in latest.values()
