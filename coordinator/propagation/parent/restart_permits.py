@@ -55,6 +55,16 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether a replica that has failed with the change counts as ready if it serves with earlier parameters."""
     application: str = ""
     """The application that restarts, or an empty string if the server has no applications."""
+    number: int = 0
+    """Identifies the request among those of its connection. An older agent sends none."""
+    is_return: bool = False
+    """Whether the server gives back the permit that it has received for the request `number`."""
+
+    def as_return(self) -> "Request":
+        """Return the message that gives this request's permit back. The message names no document, so an older relay
+        rejects it instead of granting another permit.
+        """
+        return msgspec.structs.replace(self, digest=names.Digest(""), is_return=True)
 
     def verdict(
         self,
@@ -131,6 +141,8 @@ class RestartPermitIssuer:
     def __init__(self) -> None:
         self._granted: dict[names.ServerName, dict[str, tuple[int, int, float]]] = {}
         """The latest permit of each server and application: the permitted revision, the revision that ran, and the time."""
+        self._latest_requests: dict[tuple[names.ServerName, str], tuple[names.LinkId, int]] = {}
+        """The connection and the number of the latest request of each server and application."""
         self._first_request_at: float | None = None
 
     def decide(
@@ -182,6 +194,17 @@ class RestartPermitIssuer:
         runs = 0 if own is None or own.ack is None else own.ack.version.revision
         granted[request.application] = request.revision, runs, now
         return ""
+
+    def record_request(self, server: names.ServerName, request: Request, link: names.LinkId) -> None:
+        """Note the request that is about to be decided. From now on, only its permit can be given back."""
+        self._latest_requests[server, request.application] = link, request.number
+
+    def release_permit(self, server: names.ServerName, request: Request, link: names.LinkId) -> None:
+        """Forget a permit that a server gives back, unless the server has sent another request since. The connection
+        must match too, because the numbers begin again when an agent restarts.
+        """
+        if self._latest_requests.get((server, request.application)) == (link, request.number):
+            self._granted.get(server, {}).pop(request.application, None)
 
     def _health(
         self, replica: restart_gate.Replica, row: messages.Row | None, request: Request, now: float

@@ -525,6 +525,9 @@ class Relay:
             wanted = operations.PERMIT.decode_request(request.data)
         except errors.UsageError:
             return errors.ProtocolError.code, b""
+        if wanted.is_return:
+            self._permits.release_permit(child.admit.server, wanted, request.link)
+            return "", b""
 
         def read_document(digest: names.Digest, server: names.ServerName) -> expansion.Expanded | None:
             body = self.verifier.bodies.get(digest)
@@ -545,6 +548,7 @@ class Relay:
         ids = {signed.content.name: server for server, signed in self.content.admissions.items()}
         ids |= {other.admit.server: other.peer for other in self.publisher.children.values()}
         revisions = restart_permits.SiteRevisions(read_document, assigned_revision)
+        self._permits.record_request(child.admit.server, wanted, request.link)
         return "", self._permits.decide(child.admit.server, wanted, expanded, row, now, revisions).encode()
 
 

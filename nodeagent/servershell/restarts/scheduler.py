@@ -21,6 +21,7 @@ from nodeagent.servershell import events
 from nodeagent.servershell.restarts import running, running_set
 
 _IDS = 1 << 40  # for the requests of one scheduler
+_RETURN_ID = 1  # for giving a permit back; the ids of the questions begin at 3
 
 
 class ChooseRevisionAgain(msgspec.Struct, frozen=True):
@@ -47,6 +48,8 @@ class RestartScheduler:
         self._parent, self._asks, self._worker_link = parent, asks, worker_link
         self._reported: Mapping[names.RoleName, bool] | None = None
         """What the other servers have reported for the latest request, or None if they were not queried."""
+        self._sent: restart_permits.Request | None = None
+        """The latest request to the site relay."""
 
     def check_contact(self, now: float) -> list[Output]:
         """Note whether the server has lost or regained contact with the coordinator."""
@@ -89,6 +92,8 @@ class RestartScheduler:
 
     def on_response(self, answer: requests.Answered, now: float) -> list[Output]:
         """Handle the response of a program or of the site relay."""
+        if -answer.id % _IDS == _RETURN_ID:
+            return []  # if the return has failed, the permit expires
         number, text = -answer.id % _IDS // 2, answer.data.decode(errors="replace")
         if answer.id % 2:
             is_silent = answer.code not in {"", errors.NotAllowedError.code}
@@ -96,7 +101,19 @@ class RestartScheduler:
             self._deferral.on_program_response(number, reason, now)
         else:
             self._deferral.on_permit_response(number, None if answer.code else text, now, self._reported)
+            if not (answer.code or text):
+                return [*self._return_unused_permit(number, now), *self._advance(now)]
         return self._advance(now)
+
+    def _return_unused_permit(self, number: int, now: float) -> list[Output]:
+        """Give a permit back if the server keeps waiting, so that the relay does not hold the other replicas back. If
+        nothing waits any more, the server may be restarting, and so it keeps the permit.
+        """
+        is_waiting = self._deferral.schedule is not None and not self._deferral.is_due
+        if not is_waiting or self._sent is None or self._sent.number != number:
+            return []
+        owner, data = self._owner(_RETURN_ID), operations.PERMIT.encode_request(self._sent.as_return())
+        return list(self._asks.ask(owner, self._parent.link, operations.PERMIT.name, "", data, now))
 
     def _advance(self, now: float) -> list[Output]:
         if self._deferral.is_due:
@@ -142,7 +159,8 @@ class RestartScheduler:
         """Ask the site relay for permission to restart the server's replicas."""
         waiting, parent = self._deferral.schedule, self._parent.parent
         is_relay = waiting and parent and (parent.address, parent.port) in waiting.relays
-        owner, data = self._owner(2 * number), operations.PERMIT.encode_request(request)
+        self._sent = msgspec.structs.replace(request, number=number)
+        owner, data = self._owner(2 * number), operations.PERMIT.encode_request(self._sent)
         link = self._parent.link if is_relay else None
         return list(self._asks.ask(owner, link, operations.PERMIT.name, "", data, now))
 

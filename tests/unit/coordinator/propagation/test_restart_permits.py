@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion
+from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import by_application, messages
 from tests.support import branches
@@ -57,6 +58,23 @@ def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(fir
     assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
     assert not is_permitted(permits, "a2", blocks_s - 1, a1=first, a2=row())
     assert is_permitted(permits, "a2", blocks_s, a1=first, a2=row())
+
+
+@pytest.mark.parametrize(
+    ("link", "changes", "is_released"),
+    [(7, {}, True), (7, {"number": 1}, False), (6, {}, False), (7, {"application": "signs"}, False)],
+    ids=["latest request", "earlier request", "earlier connection", "another application"],
+)
+def test_a_return_releases_only_the_permit_of_its_own_request(link, changes, is_released):
+    permits, rows = restart_permits.RestartPermitIssuer(), {"a1": row(), "a2": row()}
+    request = restart_permits.Request(5, "digest", 1, (("shopa1", "shop"),), number=2)
+    permits.record_request("a1", request, 7)
+    assert permits.decide("a1", request, EXPANDED, rows.get, 0.0) == ""
+    data = operations.PERMIT.encode_request(replace(request, **changes).as_return())
+    returned = operations.PERMIT.decode_request(data)
+    assert not returned.digest, "an older relay would grant another permit"
+    permits.release_permit("a1", returned, link)
+    assert is_permitted(permits, "a2", 1.0, **rows) is is_released
 
 
 def test_a_server_that_went_offline_after_its_restart_no_longer_holds_its_permit():
