@@ -43,16 +43,22 @@ def needs_matching_versions(users: Collection[_Role], expanded: expansion.Expand
 
 
 def rotated_secrets(
-    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
+    current: expansion.Expanded,
+    wanted: expansion.Expanded,
+    server: names.ServerName,
+    *,
+    includes_added: bool = False,
 ) -> Iterator[SharedSecret]:
-    """Yield the secrets that get another version at a server's site, and that the server shares with other servers."""
+    """Yield the secrets that get another version at a server's site, and that the server shares with other servers.
+    With `includes_added`, a secret also counts if it is new only to this server.
+    """
     new = secret_references.of_server(wanted, server) - secret_references.of_server(current, server)
     place = topology.placement_of(wanted.document, server) if new else None
     servers = () if place is None else topology.servers_of(wanted.document, place.site)
     before = {reference for one in servers for reference in secret_references.of_server(current, one)}
     roles = [role for one in servers for role in wanted.by_server.get(one, ()) if role.enabled]
     for reference in sorted(new):
-        if any(old.name == reference.name and old != reference for old in before):
+        if includes_added or any(old.name == reference.name and old != reference for old in before):
             users = (role for role in roles if reference in secret_references.of_params(role.params))
             if len((shared := SharedSecret(reference, tuple(users))).servers) > 1:
                 yield shared

@@ -93,7 +93,7 @@ def _owing_rotation_by_site(
 def joining_servers(
     ctx: context.RequestContext, difference: diff.Difference, earlier: Sequence[pending.PendingChange]
 ) -> dict[names.ServerName, str]:
-    """Return the servers on which a change adds a user of a secret, while other users at the site still owe a rotation.
+    """Return the servers on which a change adds a user of a secret, while the site has yet to begin a rotation.
     The new user gets the newest version, so it must not start before them. Each server maps to the window of those users.
     """
     active, result = ctx.state.expanded, dict[names.ServerName, str]()
@@ -107,12 +107,31 @@ def joining_servers(
             continue
         own = {one.name for one in secret_references.of_params(role.params)}
         for partner in sorted(group):
-            if any(one.name in own for one in secret_references.of_server(active, partner)):
-                owed = (one.change.conditions for one in earlier if partner in one.servers)
-                conditions = restarts.combine_conditions(owed)
+            shared = {one for one in secret_references.of_server(active, partner) if one.name in own}
+            owed = [one.change for one in earlier if partner in one.servers]
+            revision = max(one.revision for one in owed if one.conditions.rotates)
+            if shared and shared - _secrets_in_use(ctx, role.site, revision, group):
+                conditions = restarts.combine_conditions(one.conditions for one in owed)
                 result[role.server] = conditions.period if conditions else ""
                 break
     return result
+
+
+def _secrets_in_use(
+    ctx: context.RequestContext,
+    site: names.SiteName | None,
+    revision: int,
+    owing: Collection[names.ServerName],
+) -> set[secret_references.Reference]:
+    """Return the secrets of the connected servers of a site that have reached `revision` and are not `owing` a rotation."""
+    view = ctx.convergence
+    return {
+        reference
+        for server, entry in view.targets.items()
+        if entry.site == site and entry.name not in owing and view.facts[server].links
+        if pending.running_revision(ctx, server) >= revision
+        for reference in secret_references.of_server(ctx.state.expanded, entry.name)
+    }
 
 
 def servers_pulled_into_rotation(

@@ -131,9 +131,11 @@ def schedule(
     document = wanted.document if own.site in wanted.document.sites else current.document
     facts = restart_gate.situation(window, owed, own.server_id, sites, document)
     shared = rotations.for_switch(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
-    rotation = None if owed.overdue else shared
     # A server without roles may already run the revision of a rotation for which the rest of its site is waiting.
     joins_rotation = owed.rotates and topology.placement_of(current.document, own.name) is not None
+    if joins_rotation and owed.period and shared is None:  # the site may rotate before the window opens
+        shared = rotations.for_switch(current, wanted, own.name, window.promoted, is_joining=True)
+    rotation = None if owed.overdue else shared
     may_wait = is_in_use or facts.frozen_until or rotation or joins_rotation
     if not may_wait or not affects(current, wanted, own.name):
         return None

@@ -60,6 +60,8 @@ class Rotation(msgspec.Struct, frozen=True):
     """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block each other."""
     own_successors: frozenset[names.RoleName] = frozenset()
     """The instances on this server that become providers if they take over; see `Secret.successors`."""
+    is_joining: bool = False
+    """Whether the secrets are new to this server, which cannot tell which of them its site is rotating."""
 
 
 def for_switch(
@@ -69,13 +71,15 @@ def for_switch(
     promoted: Collection[names.ServerName] = (),
     *,
     binds_replicas: bool = True,
+    is_joining: bool = False,
 ) -> Rotation | None:
     """Return the shared secrets that a server's switch from one document to another rotates, or None if there are none.
-    Without `binds_replicas`, a secret counts only if it connects programs.
+    Without `binds_replicas`, a secret counts only if it connects programs. If the server `is_joining` a rotation
+    whose revision it already runs, every shared secret that it gains counts.
     """
     secrets, partners, is_provider = list[Secret](), dict[names.ServerName, str](), False
     own_successors = set[names.RoleName]()
-    for shared in shared_secrets.rotated_secrets(current, wanted, server):
+    for shared in shared_secrets.rotated_secrets(current, wanted, server, includes_added=is_joining):
         if not (binds_replicas or shared_secrets.needs_matching_versions(shared.users, wanted)):
             continue
         providers = shared_secrets.serving_users(shared, current, wanted, promoted)
@@ -106,7 +110,8 @@ def for_switch(
                 tuple((role.server, role.name) for role in successors if role.server in targets),
             )
         )
-    return Rotation(tuple(secrets), partners, is_provider, frozenset(own_successors)) if secrets else None
+    rotation = Rotation(tuple(secrets), partners, is_provider, frozenset(own_successors), is_joining)
+    return rotation if secrets else None
 
 
 def _standby_servers(
@@ -230,10 +235,11 @@ class Partners:
 
     @property
     def any_uses_new_secret(self) -> bool:
-        """Whether a partner already uses a new version, so that this server must follow."""
-        return any(
-            self._runs_new_version(secret, self._roles_to_follow(secret)) for secret in self._secrets()
-        )
+        """Whether a partner already uses a new version, so that this server must follow. A server that joins a rotation
+        follows only when all of its secrets are in use.
+        """
+        in_use = [self._runs_new_version(secret, self._roles_to_follow(secret)) for secret in self._secrets()]
+        return all(in_use) if self._rotation and self._rotation.is_joining else any(in_use)
 
     def _roles_to_follow(self, secret: Secret) -> Collection[tuple[names.ServerName, names.RoleName]]:
         """Return the roles whose switch this server follows. A client follows its provider, if that responds."""

@@ -200,3 +200,12 @@ def test_after_a_failover_the_instance_that_is_active_now_decides_whether_a_repl
     report = rotation.Progress({"dba2": (NEW,)}, (NEW,), has_failed=True, is_active={"dba2": is_active})
     partners.record_reports({"a2": report}, 0.0)
     assert partners.roles_counted_as_down & {"shopa1"} == down
+
+
+@pytest.mark.parametrize(("pins", "is_following"), [((NEW,), False), ((NEW, OLD), True)])
+def test_a_joining_server_follows_only_when_all_of_its_secrets_are_in_use(pins, is_following):
+    shared, partners = rotation.for_switch(document(OLD), document(NEW), "a2"), rotation.Partners()
+    secrets = (*shared.secrets, replace(shared.secrets[0], name="other", pin=OLD))
+    partners.set_rotation(replace(shared, secrets=secrets, is_joining=True))
+    partners.record_reports({"a1": rotation.Progress({"dba1": pins})}, 0.0)
+    assert partners.any_uses_new_secret is is_following
