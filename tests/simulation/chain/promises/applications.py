@@ -138,12 +138,7 @@ def _withdraws_joint_release(request):
 def _repeats_document_with_now(request):
     """Return whether a request has applied the active document with `--now`, which ends the waits of all applications."""
     is_whole = request.words[0] == "apply" and request.option("now") and not team_named(request.words)
-    if not (is_whole and request.is_certain and request.output.startswith("{")):
-        return False
-    response, _ = json.JSONDecoder().raw_decode(request.output)
-    while response.get("applied"):
-        response = response["applied"]
-    return all(one.get("unchanged") for one in (response, *response.get("parts", ())))
+    return is_whole and changes.is_unchanged(request)
 
 
 def _team_hurried_by_repeat(records, request):

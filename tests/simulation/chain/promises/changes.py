@@ -1,5 +1,6 @@
 """Works out which of the operator's requests can have caused a change of a program's settings."""
 
+import json
 import math
 import re
 
@@ -98,6 +99,16 @@ def is_plain(request):
 
 def is_migration(request):
     return bool(re.search(MIGRATION_ID, request.output))
+
+
+def is_unchanged(request):
+    """Return whether a command has reported that its document is the active one."""
+    if not (request.is_certain and request.output.startswith("{")):
+        return False
+    response, _ = json.JSONDecoder().raw_decode(request.output)
+    while response.get("applied"):
+        response = response["applied"]
+    return all(one.get("unchanged") for one in (response, *response.get("parts", ())))
 
 
 def has_failed(records, run):

@@ -85,8 +85,17 @@ def check(records, now):
             _check_happened(records, entries, entry, now)
 
 
+def _is_without_effect(request):
+    """Return whether a request has only repeated an application's active section. It is no change, so the restarts of a
+    staged joint release stay as they were forecast.
+    """
+    if request.words[0] != "apply" or not request.option("app") or request.option("replace"):
+        return False
+    return changes.is_unchanged(request) and not (request.forecast["restarts"] or request.forecast["notes"])
+
+
 def _entries(records):
-    requests = [one for one in records.accepted() if one.forecast is not None]
+    requests = [one for one in records.accepted() if one.forecast is not None and not _is_without_effect(one)]
     simulated = {run.role for run in records.runs}
     ends = [*(one.at for one in requests[1:]), math.inf]
     return [
