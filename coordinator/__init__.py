@@ -5,6 +5,6 @@ In the code, the coordinator is MIC (Master Infrastructure Configurator) and the
 Infrastructure Configurator). This package never imports `nodeagent`.
 """
 
-from coordinator import renamed
+from coordinator._former import loader as _loader
 
-renamed.install()
+_loader.install()

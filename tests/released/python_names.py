@@ -22,8 +22,9 @@ from tests.support import released_program
 RETIRED = releases.HERE / "retired.json"
 PUBLIC_MODULES = ("tiercast", "tiercast.aio", "coordinator.role", "nodeagent.testing")
 HOW_TO_KEEP = (
-    "Keep a renamed or moved class or function importable: add a line to ATTRIBUTES in coordinator/renamed.py. "
+    "Keep a renamed or moved class or function importable: add a line to coordinator/_former/names.txt. "
     "If its successor takes other arguments, name a function there that accepts the released ones. "
+    "List a renamed parameter in keywords.txt in the same folder. "
     "Add new parameters and fields last, with a default."
 )
 

@@ -9,6 +9,7 @@ import contextlib
 import enum
 import importlib
 import inspect
+import re
 import sys
 import typing
 from collections.abc import Iterator
@@ -46,10 +47,20 @@ def _calls(released: list[str]) -> Iterator[tuple[list[str], dict[str, str]]]:
             yield positional[:count], {name: name for name in keywords}
 
 
+def former_keywords(function: Any) -> dict[str, str]:
+    """Return the former keywords that a function or a class's constructor translates, with their current names."""
+    candidates = [function]
+    if inspect.isclass(function):
+        candidates = [function.__init__, function.__new__, type(function).__call__]
+    return next((one.former_keywords for one in candidates if hasattr(one, "former_keywords")), {})
+
+
 def binds(function: Any, released: list[str]) -> bool:
     """Return whether `function` accepts the calls that the signature `released` allowed, and receives each argument
-    in the same parameter.
+    in the same parameter. A parameter may have been renamed if the function translates its former name.
     """
+    keywords = former_keywords(function)
+    released = [re.sub(r"\w+", lambda name: keywords.get(name[0], name[0]), one) for one in released]
     try:
         signature = inspect.signature(function)
         bound = [signature.bind(*positional, **named).arguments for positional, named in _calls(released)]

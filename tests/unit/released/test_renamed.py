@@ -1,13 +1,15 @@
 """Programs written against a release import modules, classes and functions by the names that it had."""
 
+import collections
 import importlib
+import inspect
 import pathlib
 import subprocess
 import sys
 
 import pytest
 
-from coordinator import renamed
+from coordinator._former import loader
 from coordinator.cli import session
 from tests.released import python_names, releases, signatures
 
@@ -18,11 +20,12 @@ RELEASED = sorted(
 
 def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
     root = pathlib.Path(__file__).parents[3]
+    packages = loader.former_packages()
     gone = [
         name
         for name in RELEASED
-        if name not in renamed.MODULES
-        and name not in renamed.PACKAGES
+        if name not in loader.moved_modules()
+        and name not in packages
         and not (root / name.replace(".", "/")).with_suffix(".py").exists()
         and not (root / name.replace(".", "/")).is_dir()
     ]
@@ -63,15 +66,45 @@ def test_a_signature_may_only_gain_optional_parameters_at_its_end(current, compa
 
 
 def test_every_former_attribute_is_the_current_object():
-    for former, current in renamed.ATTRIBUTES.items():
-        assert python_names.find(former) is python_names.find(current) is not None, former
+    for module in loader.NAME_SECTIONS:
+        for former, current in loader.former_names(module).items():
+            if "." not in former:
+                found = python_names.find(f"{module}:{former}")
+                successor = python_names.find(current if ":" in current else f"{module}:{current}")
+                is_translated = former in loader.former_keywords(module)
+                assert (found.__wrapped__ if is_translated else found) is successor is not None, (
+                    module,
+                    former,
+                )
+
+
+def test_every_former_keyword_leads_to_a_parameter_and_hides_none():
+    for module in loader.KEYWORD_SECTIONS:
+        for name, keywords in loader.former_keywords(module).items():
+            found = python_names.find(f"{module}:{name}")
+            parameters = inspect.signature(found).parameters.keys()
+            assert signatures.former_keywords(found) == keywords, (module, name)
+            assert parameters >= set(keywords.values()), (module, name)
+            assert parameters.isdisjoint(keywords), (module, name)
+            assert not inspect.isclass(getattr(found, "__wrapped__", None)), "give the class's current name"
+
+
+@pytest.mark.parametrize("table", ["modules.txt", "names.txt", "keywords.txt"])
+def test_no_table_repeats_a_section_or_an_entry(table):
+    """The later one would silently replace the earlier one."""
+    keys, section = [], ""
+    for line in pathlib.Path(loader.__file__).with_name(table).read_text(encoding="utf-8").splitlines():
+        section = line if line.startswith("[") else section
+        if line and not line.startswith("#"):
+            keys.append((section, line.partition("=")[0]))
+    assert [key for key, count in collections.Counter(keys).items() if count > 1] == []
 
 
 def test_every_line_of_the_table_leads_to_a_module():
     root = pathlib.Path(__file__).parents[3]
     assert [
         new
-        for new in renamed.MODULES.values()
+        for new in loader.moved_modules().values()
         if not (root / new.replace(".", "/")).with_suffix(".py").exists()
     ] == []
 
@@ -81,10 +114,10 @@ def test_every_line_of_the_table_leads_to_a_module():
 )
 def test_an_old_name_is_the_present_module_and_says_so(old):
     sys.modules.pop(old, None)
-    with pytest.warns(DeprecationWarning, match=renamed.MODULES[old]):
+    with pytest.warns(DeprecationWarning, match=loader.moved_modules()[old]):
         found = importlib.import_module(old)
-    assert found is importlib.import_module(renamed.MODULES[old])
-    assert found.__spec__.name == renamed.MODULES[old]
+    assert found is importlib.import_module(loader.moved_modules()[old])
+    assert found.__spec__.name == loader.moved_modules()[old]
 
 
 def test_both_import_forms_work_in_a_fresh_process():

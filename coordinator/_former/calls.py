@@ -1,6 +1,6 @@
 """Implements released functions whose successors take other arguments or return something else.
 
-`renamed` offers each function under its released name. Tiercast itself must not import this module.
+`names.txt` offers each function under its released name. Tiercast itself must not import this module.
 """
 
 import datetime as dt
