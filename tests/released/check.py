@@ -7,6 +7,7 @@ own (`--here`: in this one); only loopback addresses are used. Items that expire
 
 import contextlib
 import json
+import os
 import pathlib
 import shutil
 import socket
@@ -23,6 +24,7 @@ from tests.released import (
     check_0_4,
     check_0_5,
     check_0_6,
+    check_0_7,
     etcd,
     fixture,
     records,
@@ -38,6 +40,7 @@ PARTS = {
     releases.V0_4.commit: check_0_4.parts,
     releases.V0_5.commit: check_0_5.parts,
     releases.V0_6.commit: check_0_6.parts,
+    releases.V0_7.commit: check_0_7.parts,
 }
 
 
@@ -61,6 +64,13 @@ def unpack(name: str, root: pathlib.Path) -> dict[str, Any]:
         with socket.socket(socket.AF_UNIX) as left:
             left.bind(str(root / one))
     return manifest
+
+
+def missing_requirement(name: str) -> str:
+    """Return what this machine lacks to open a fixture, or an empty string."""
+    if name == "etcd" and not etcd.installed():
+        return "needs Debian's etcd-server"
+    return "needs root" if name == check_0_7.NAME and os.geteuid() != 0 else ""
 
 
 def _nothing(_check: fixture.Check) -> None:
@@ -124,8 +134,8 @@ def main() -> int:
     program, *wanted = [one for one in arguments if one != "--keep"]
     good = True
     for name in wanted or sorted(fixtures()):
-        if name == "etcd" and not etcd.installed():
-            print("etcd: skipped, there is no etcd on this machine")
+        if reason := missing_requirement(name):
+            print(f"{name}: skipped, {reason}")
             continue
         good = run(str(pathlib.Path(program).absolute()), name, keep="--keep" in arguments) and good
     return 0 if good else 1

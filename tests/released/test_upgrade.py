@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from tests.released import check, etcd, releases, surface, surface_diff
+from tests.released import check, releases, surface, surface_diff
 
 TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
 END_S = 30.0
@@ -34,8 +34,8 @@ def run(module: str, *words: object) -> tuple[int, str]:
 
 @pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE}))
 def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
-    if name == "etcd" and not etcd.installed():
-        pytest.skip("needs Debian's etcd-server")
+    if reason := check.missing_requirement(name):
+        pytest.skip(reason)
     code, out = run("check", TIERCAST, name)
     assert code == 0, out
 

@@ -24,6 +24,7 @@ FORMATS_SHA256 = {
     releases.V0_4: "ebd4f157138bede8cbc369e5d031955066052e126132d2d75b1cb4eaa838d4d8",
     releases.V0_5: "55464b7853f4aa90e30a8279727f32d44b05c559615695b9b295d0c425d78481",
     releases.V0_6: "a45c6e9d04460a12b1f4f43b5280c377a5f6a655dbfa3de7a96f8876c4c16dac",
+    releases.V0_7: "89130a894e62adb905eab5bdefc9e13565919a6b73748f0400c7afca89fa89c1",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
