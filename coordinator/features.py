@@ -21,6 +21,7 @@ RELEASES: Final = {
     6: "0.5.0",
     7: "0.6.0",
     8: "0.7.0",
+    9: "0.8.0",
 }
 """The first release that supports each protocol version."""
 

@@ -1,10 +1,12 @@
 """Every document key and role parameter that a release lacks has a row in `coordinator.features`."""
 
 import re
+import typing
 
 import pytest
 
 from coordinator import features, program
+from coordinator.apitypes import compatibility
 from coordinator.config import grants, model, receivers
 from coordinator.propagation.protocol import messages
 from tests.released import formats, registry, releases, type_lines
@@ -27,6 +29,10 @@ def paths(lines):
     """The dotted path of each parameter, with `*` for the keys of a map."""
     found = (re.sub(r"<.*?>|\[\]", "", line.partition(": ")[0]).replace("{}", ".*") for line in lines)
     return {path[1:] for path in found if re.fullmatch(r"[.\w*]*\w", path) and path.startswith(".")}
+
+
+def test_a_downgrade_to_every_release_can_be_checked():
+    assert typing.get_args(compatibility.Release) == tuple(release.version for release in releases.ALL)
 
 
 def test_the_newest_protocol_belongs_to_this_version():

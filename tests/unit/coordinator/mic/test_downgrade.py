@@ -59,7 +59,7 @@ async def test_a_grant_is_an_obstacle_although_only_the_source_has_it():
     request = base.Apply(source=base.Source(files=(base.File("system.json", text),)))
     assert (await chain.ask(base.Verb.APPLY, request))[0] == ""
     await chain.run(10)
-    assert await obstacles(chain, "0.6.0") == ["document"]
+    assert (await obstacles(chain, "0.6.0"), await obstacles(chain, "0.7.0")) == (["document"], [])
 
 
 async def test_a_rollout_in_progress_is_an_obstacle():
