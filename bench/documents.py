@@ -27,7 +27,7 @@ from coordinator.cli.output import document_text, printing
 from coordinator.config import expansion, model, validation
 from coordinator.config.changes import diff, excerpt, transition
 from coordinator.config.migration import kinds, steps
-from coordinator.config.reading import document as reading
+from coordinator.config.reading import document as document_reading
 from coordinator.host import role_types
 
 SITE_SERVERS = 100
@@ -117,11 +117,11 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
     live = (transition.DocumentInUse(None, before),)
     everywhere = transition.plan(live, _change_every_program(before), known, today=TODAY)
     body = model.canonical(before)
-    as_yaml = (reading.Source("bench.yaml", path.read_bytes()),)
-    as_json = (reading.Source("bench.json", msgspec.json.encode(before)),)
+    as_yaml = (document_reading.Source("bench.yaml", path.read_bytes()),)
+    as_json = (document_reading.Source("bench.json", msgspec.json.encode(before)),)
     acts: Mapping[str, Callable[[], Any]] = {
-        "read_yaml": lambda: reading.read(as_yaml),
-        "read_json": lambda: reading.read(as_json),
+        "read_yaml": lambda: document_reading.read(as_yaml),
+        "read_json": lambda: document_reading.read(as_json),
         "decode": lambda: model.decode(body),
         "expand": lambda: expansion.expand(_fresh(before)),
         "validate": lambda: validation.validate(before, known),
@@ -150,14 +150,16 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
     - planning a change that gives all branches new addresses.
     """
     known, text = role_types.load(), chain_document.text(servers).encode()
-    result = reading.check([reading.Source("chain.yaml", text)], known)
+    result = document_reading.check([document_reading.Source("chain.yaml", text)], known)
     assert result.document is not None and result.valid, result.findings  # noqa: PT018 one condition
     flat, flat_json = result.document, msgspec.json.encode(result.document)
     (folder / "chain.yaml").write_bytes(text)
     (folder / "flat.yaml").write_text(document_text.yaml_text(flat), encoding="utf-8")
     acts: Mapping[str, Callable[[], Any]] = {
-        "chain_source": lambda: reading.check([reading.Source("chain.yaml", text)], known),
-        "chain_flat_json": lambda: reading.check([reading.Source("flat.json", flat_json)], known),
+        "chain_source": lambda: document_reading.check([document_reading.Source("chain.yaml", text)], known),
+        "chain_flat_json": lambda: document_reading.check(
+            [document_reading.Source("flat.json", flat_json)], known
+        ),
         "chain_new_addresses": functools.partial(_steps, flat, chain_document.renumbered(flat), known),
     }
     return {

@@ -11,7 +11,7 @@ from bench import links, showing
 from bench.lines import emulator, model, run
 from bench.peers import systems
 from bench.propagation import command, workload
-from bench.propagation import run as propagation
+from bench.propagation import run as propagation_run
 from coordinator import errors, limits
 from coordinator.cli.output import printing
 from coordinator.support import redaction, syscalls
@@ -66,7 +66,7 @@ def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:
         parts=options["parts"] or run.PARTS,
         directory=options["directory"],
     )
-    chosen = propagation.systems_of(peers, systems.PEERS)
+    chosen = propagation_run.systems_of(peers, systems.PEERS)
     links.Tree(sites=settings.sites, servers=settings.servers, tls=True, directory=settings.directory).check()
     enter_private_network()
     return showing.run(showing.Showing(form, settings.directory), run.run(settings, chosen))

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from bench import showing
-from bench.propagation import cpu_load as others
+from bench.propagation import cpu_load
 from bench.store import counting, etcd, failover, figures, load, ours, weight
 from coordinator.host import event_loop
 
@@ -78,7 +78,7 @@ def store(  # noqa: PLR0913 one for each option
     for question in QUESTIONS:
         if question not in questions and "all" not in questions:
             continue
-        watch = others.Watch()
+        watch = cpu_load.Watch()
         match question:
             case "puts":
                 rows: Sequence[msgspec.Struct] = _run(_compare(directory, seconds, rounds, sizes))

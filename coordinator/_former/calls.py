@@ -16,8 +16,7 @@ from coordinator.config.rules import change_rules
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.rollout.planning import conditions, policy_inputs
-from coordinator.mic.rollout.planning import restart_queue as gate
+from coordinator.mic.rollout.planning import conditions, policy_inputs, restart_queue
 from coordinator.mic.rollout.rules import policy as policies
 from coordinator.mic.rollout.tracks.request import ChangeRequest
 from coordinator.mic.state import holds
@@ -109,7 +108,7 @@ async def delays(
     ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
     """Return the queued servers and the freezes for the restart policy of `state`."""
-    updated = await gate.update_restart_policy(ctx, state, window)
+    updated = await restart_queue.update_restart_policy(ctx, state, window)
     return tuple(sorted(filter(updated.is_queued, ctx.convergence.targets))), updated.frozen
 
 

@@ -17,7 +17,7 @@ from coordinator.apitypes import problems as apitypes_problems
 from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
-from coordinator.config import findings as faults
+from coordinator.config import findings as config_findings
 from coordinator.support import backlog, group_states, job_messages, machine_facts
 
 Verb = verbs.Verb
@@ -37,7 +37,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
     """The compatibility mode that the caller asks for."""
 
 
-class Fault(faults.Finding, frozen=True):
+class Fault(config_findings.Finding, frozen=True):
     """A validation error or warning together with its source line, for callers that do not have the document's
     text.
     """

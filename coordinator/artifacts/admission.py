@@ -15,7 +15,7 @@ import heapq
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeVar
 
-from coordinator.artifacts import transfer as download
+from coordinator.artifacts import transfer as artifact_transfer
 
 ROUND_S = 2.0  # several round trips of a transfer, including its queueing delay
 MIN_SLOTS = 2  # one transfer fills the uplink while the next one starts
@@ -96,7 +96,7 @@ class ConcurrencyTuner:
 
 def _max_transfers(bytes_per_s: float) -> int:
     """Return for how many transfers a line can carry the smallest window in one round. More would delay heartbeats."""
-    return max(MIN_SLOTS, int(bytes_per_s * ROUND_S / download.WINDOW_MIN_BYTES))
+    return max(MIN_SLOTS, int(bytes_per_s * ROUND_S / artifact_transfer.WINDOW_MIN_BYTES))
 
 
 class Queue(Generic[_Transfer]):
@@ -145,5 +145,5 @@ class Queue(Generic[_Transfer]):
     def _choose(self) -> None:
         self.served = tuple(heapq.nsmallest(self._slots.count, self._ranks, key=self._ranks.__getitem__))
         self._unproven_bytes = {
-            one: self._unproven_bytes.get(one, download.WINDOW_MIN_BYTES) for one in self.served
+            one: self._unproven_bytes.get(one, artifact_transfer.WINDOW_MIN_BYTES) for one in self.served
         }

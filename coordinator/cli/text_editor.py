@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.sources import File
-from coordinator.config import findings as faults
+from coordinator.config import findings as config_findings
 from coordinator.support import decoding, redaction
 
 COMMENT_PREFIX = "# tiercast edit: "
@@ -44,7 +44,7 @@ class EditedFiles:
         """
         return self._unread or self.files != self._fetched
 
-    def edit(self, found: Sequence[faults.Finding]) -> None:
+    def edit(self, found: Sequence[config_findings.Finding]) -> None:
         """Open all files in the editor, and read them back when the editor exits. The validation errors in `found`
         are inserted as comments. Raises `UsageError` if the editor cannot be started or fails.
         """
@@ -135,7 +135,7 @@ def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.
     }
 
 
-def _insert_comments(file: File, findings: Sequence[faults.Finding]) -> str:
+def _insert_comments(file: File, findings: Sequence[config_findings.Finding]) -> str:
     """Return a file's text with each validation error inserted as a comment above its line. A JSON file is returned
     unchanged, because JSON has no comments.
     """

@@ -12,8 +12,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import document_pair
-from coordinator.mic.request import context
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.rollout import submit
 from coordinator.mic.views import status
 
@@ -35,7 +34,7 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Rollb
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.RequestOrigin(local=True)
     )
     resolved_request = msgspec.structs.replace(
-        request, to=request.to or request_rollout.default_rollback_revision(ctx), replace=True
+        request, to=request.to or rollout_history.default_rollback_revision(ctx), replace=True
     )
     try:
         return RollbackResult(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)

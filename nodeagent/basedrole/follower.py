@@ -16,7 +16,7 @@ from coordinator.config import active_references, expansion, model, topology
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -70,7 +70,16 @@ class _Excerpt(msgspec.Struct, frozen=True):
     expanded: expansion.Expanded
 
 
-Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.LogEntry | Configure | Retry | Restart
+Output = (
+    protocol_events.Dial
+    | protocol_events.Send
+    | protocol_events.Authenticated
+    | protocol_events.Close
+    | protocol_events.LogEntry
+    | Configure
+    | Retry
+    | Restart
+)
 
 
 class Follower:
@@ -115,21 +124,25 @@ class Follower:
     def begin(self, now: float) -> tuple[Output, ...]:
         """Start connecting to the server agent."""
         return self._translate_outputs(
-            self.subscriber.set_parents((hop.Parent(self.identity.server, self.identity.socket, 0),), now),
+            self.subscriber.set_parents(
+                (protocol_events.Parent(self.identity.server, self.identity.socket, 0),), now
+            ),
             now,
         )
 
-    def handle(self, event: hop.Input, now: float) -> tuple[Output, ...]:
+    def handle(self, event: protocol_events.Input, now: float) -> tuple[Output, ...]:
         """Handle an event of the connection to the server agent, or a tick."""
         match event:
-            case hop.FrameReceived(link, messages.Ask() as ask) if link == self.subscriber.link:
+            case protocol_events.FrameReceived(link, messages.Ask() as ask) if link == self.subscriber.link:
                 return tuple(
                     out for output in self.asks.on_request(link, ask) for out in self._handle_request(output)
                 )
-            case hop.FrameReceived(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
+            case protocol_events.FrameReceived(link, messages.Excerpt() as excerpt) if (
+                link == self.subscriber.link
+            ):
                 self._take_excerpt(excerpt)
                 return ()
-            case hop.Disconnected(link):
+            case protocol_events.Disconnected(link):
                 self.asks.on_disconnect(link)
             case _:
                 pass
@@ -174,15 +187,21 @@ class Follower:
         outputs: list[Output] = []
         for output in inner:
             match output:
-                case hop.Store(ticket):
+                case protocol_events.Store(ticket):
                     outputs += self._translate_outputs(
-                        self.subscriber.handle(hop.StoreResult(ticket), now), now
+                        self.subscriber.handle(protocol_events.StoreResult(ticket), now), now
                     )
-                case hop.Accepted(version, digest, body):
+                case protocol_events.Accepted(version, digest, body):
                     outputs.append(self._configure(version, digest, body))
                 case subscriber.ResendRequired():
                     outputs += self._resend_ack(now)
-                case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.LogEntry():
+                case (
+                    protocol_events.Dial()
+                    | protocol_events.Send()
+                    | protocol_events.Authenticated()
+                    | protocol_events.Close()
+                    | protocol_events.LogEntry()
+                ):
                     outputs.append(output)
                 case _:
                     pass
@@ -219,7 +238,7 @@ class Follower:
                 )
             case requests.RequestReceived():
                 return self.answer(output.link, output.id, "not_allowed")
-            case hop.Send():
+            case protocol_events.Send():
                 return (output,)
             case requests.Answered():
                 return ()
@@ -229,7 +248,7 @@ class Follower:
         process has reported that the role is no longer ready.
         """
         sent = self.asks.answer(link, request_id, code, data)
-        return tuple(send for send in sent if isinstance(send, hop.Send))
+        return tuple(send for send in sent if isinstance(send, protocol_events.Send))
 
     def _resend_ack(self, now: float) -> tuple[Output, ...]:
         ack = self.subscriber.ack

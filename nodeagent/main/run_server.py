@@ -16,11 +16,10 @@ import msgspec
 from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver, resolver
 from coordinator.host import clock, disk, event_loop, lock, logs, proxy_setting, settings, ticks
-from coordinator.propagation.protocol import events as hop
-from coordinator.propagation.protocol import server_status
+from coordinator.propagation.protocol import events, server_status
 from coordinator.support import redaction, syscalls, wording
 from coordinator.trust import authority, certificates, signing
-from nodeagent.installer import launcher as installed
+from nodeagent.installer import launcher as installer_launcher
 from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
@@ -76,7 +75,7 @@ def load_agent_env(layout: settings.ServerDirectoryLayout, local_address: str | 
     env = driver.DriverEnv(
         system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
     )
-    parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)
+    parents = tuple(events.Parent(names.ServerName(""), address, port) for address, port in joined)
     processes = launcher.LinuxLauncher()
     return shell.AgentEnv(
         layout,
@@ -217,7 +216,7 @@ def _run_retrying_on_shortage(
                 raise
             shortage = _describe_shortage(resource_error)
         else:
-            return installed.SWITCH if switching.is_set() else 0
+            return installer_launcher.SWITCH if switching.is_set() else 0
         if begun.is_set() or not is_waiting:
             remedy = (
                 "free some disk space" if disk_space.is_disk_full_error(resource_error) else "fix the cause"

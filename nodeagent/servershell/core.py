@@ -22,7 +22,7 @@ from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests
-from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.protocol import messages, objects, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
@@ -32,15 +32,15 @@ from nodeagent.servershell.restarts import running_set, scheduler
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts, worker_links
 
-Input = hop.Input | events.NodeInput
+Input = protocol_events.Input | events.NodeInput
 Output = (
-    hop.Dial
-    | hop.Send
-    | hop.Authenticated
-    | hop.Close
-    | hop.Store
-    | hop.Validate
-    | hop.LogEntry
+    protocol_events.Dial
+    | protocol_events.Send
+    | protocol_events.Authenticated
+    | protocol_events.Close
+    | protocol_events.Store
+    | protocol_events.Validate
+    | protocol_events.LogEntry
     | requests.RequestReceived
     | requests.Answered
     | events.NodeOutput
@@ -48,13 +48,13 @@ Output = (
 _Inner = subscriber.Output | publisher.Output | routing.Output | scheduler.Output
 
 _OUTWARD = (
-    hop.Dial,
-    hop.Send,
-    hop.Authenticated,
-    hop.Close,
-    hop.Store,
-    hop.Validate,
-    hop.LogEntry,
+    protocol_events.Dial,
+    protocol_events.Send,
+    protocol_events.Authenticated,
+    protocol_events.Close,
+    protocol_events.Store,
+    protocol_events.Validate,
+    protocol_events.LogEntry,
     requests.Answered,
     events.RenewCertificate,
     events.FailoverDecisionsReceived,
@@ -80,7 +80,7 @@ class Shell:
         content: mirror.Content,
         shelf: encoding.BodyCache,
         boot: int,
-        joined: tuple[hop.Parent, ...],
+        joined: tuple[protocol_events.Parent, ...],
         floor: names.Version = names.NO_VERSION,
     ) -> None:
         """Create the state machine of the server agent.
@@ -190,7 +190,7 @@ class Shell:
     # --- authorization of peers ------------------------------------------------------------------------------------
 
     def _authorize_peer(
-        self, peer: names.ServerId, hello: messages.Hello, proof: hop.PeerAuthInfo
+        self, peer: names.ServerId, hello: messages.Hello, proof: protocol_events.PeerAuthInfo
     ) -> authorization.Verdict:
         situation = authorization.AuthorizationContext(self.content, self.verifier.keyring, None)
         return authorization.authorize(authorization.SHELL, situation, peer, hello, proof)
@@ -215,10 +215,12 @@ class Shell:
             outputs.append(events.ReadClock())
         if _has_only_routine_outputs(event, outputs):
             if self._is_ready_and_idle and (
-                isinstance(event, hop.FrameReceived) or events.ReadClock() in outputs
+                isinstance(event, protocol_events.FrameReceived) or events.ReadClock() in outputs
             ):
                 return tuple(outputs)  # the time follows at once, and a tick within a heartbeat
-        elif outputs or not (isinstance(event, hop.FrameReceived) and isinstance(event.frame, messages.Ack)):
+        elif outputs or not (
+            isinstance(event, protocol_events.FrameReceived) and isinstance(event.frame, messages.Ack)
+        ):
             outputs += self._send_ack_if_changed()  # accepted is reported before any process changes
         outputs += self._reconcile(now)
         if self.observers:
@@ -301,30 +303,36 @@ class Shell:
         side = self.below if self.below.is_child_link(link) else self.peers
         return tuple(self._route_outputs(side.drained(link, now), now))
 
-    def _handle_connection_event(self, event: hop.Input, now: float) -> list[Output]:
+    def _handle_connection_event(self, event: protocol_events.Input, now: float) -> list[Output]:
         match event:
-            case hop.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
+            case protocol_events.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(
+                link
+            ):
                 return self._route_outputs(self.router.on_frame(link, ask, now), now)
-            case hop.FrameReceived(link, messages.Answer() as answer) if self.router.is_established(link):
+            case protocol_events.FrameReceived(link, messages.Answer() as answer) if (
+                self.router.is_established(link)
+            ):
                 return self._route_outputs(self.asks.on_response(link, answer), now)
-            case hop.Tick():
+            case protocol_events.Tick():
                 outputs = self._route_outputs(self.asks.tick(now), now)
                 for part in (self.subscriber, self.peers, self.below):
                     outputs += self._route_outputs(part.handle(event, now), now)
                 return [*outputs, *self.workers.check_responsive(now)]
-            case hop.ChildConnected(peer=peer):
+            case protocol_events.ChildConnected(peer=peer):
                 side = self.below if peer.startswith(worker_links.UNIX_PEER) else self.peers
                 return self._route_outputs(side.handle(event, now), now)
-            case hop.Disconnected(link):
+            case protocol_events.Disconnected(link):
                 outputs = self._route_outputs(self.asks.on_disconnect(link), now)
                 return outputs + self._route_outputs(self._link_owner(link).handle(event, now), now)
-            case hop.FrameReceived(link):
+            case protocol_events.FrameReceived(link):
                 return self._route_outputs(self._link_owner(link).handle(event, now), now)
             case _:
                 return self._route_outputs(self.subscriber.handle(event, now), now)
 
-    def _is_child_heartbeat(self, event: hop.Input) -> bool:
-        if not isinstance(event, hop.FrameReceived) or not isinstance(event.frame, messages.Heartbeat):
+    def _is_child_heartbeat(self, event: protocol_events.Input) -> bool:
+        if not isinstance(event, protocol_events.FrameReceived) or not isinstance(
+            event.frame, messages.Heartbeat
+        ):
             return False
         return self._link_owner(event.link) is not self.subscriber
 
@@ -347,7 +355,7 @@ class Shell:
     def _route_outputs(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         outputs: list[Output] = []
         for output in inner:
-            if isinstance(output, hop.Store):
+            if isinstance(output, protocol_events.Store):
                 outputs += (*self._save_running_revision(), output)
             elif isinstance(output, requests.Answered) and output.id < 0:
                 outputs += self._route_outputs(self._scheduler.on_response(output, now), now)
@@ -640,19 +648,29 @@ class Shell:
             verdict.level,
             verdict.outcome,
         )
-        notes = [hop.LogEntry(hop.Severity.INFO, "server acks", facts)] if has_changed else []
+        notes = (
+            [protocol_events.LogEntry(protocol_events.Severity.INFO, "server acks", facts)]
+            if has_changed
+            else []
+        )
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
 
 
 def _has_only_routine_outputs(event: Input, outputs: list[Output]) -> bool:
     """Return whether `event` has led only to heartbeats, or to work whose result arrives as another input."""
-    is_request = isinstance(event, hop.FrameReceived) and isinstance(
+    is_request = isinstance(event, protocol_events.FrameReceived) and isinstance(
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
-    return (isinstance(event, hop.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
+    return (
+        isinstance(event, protocol_events.Tick | events.WallClock) or (is_request and bool(outputs))
+    ) and all(
         isinstance(
-            one, events.FailoverDecisionsReceived | events.ReadClock | requests.RequestReceived | hop.Store
+            one,
+            events.FailoverDecisionsReceived
+            | events.ReadClock
+            | requests.RequestReceived
+            | protocol_events.Store,
         )
-        or (isinstance(one, hop.Send) and isinstance(one.frame, messages.Heartbeat))
+        or (isinstance(one, protocol_events.Send) and isinstance(one.frame, messages.Heartbeat))
         for one in outputs
     )

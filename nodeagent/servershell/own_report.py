@@ -13,7 +13,7 @@ from coordinator.propagation.protocol import messages, objects
 from coordinator.trust import peers
 from nodeagent.servershell import core
 from nodeagent.servershell.restarts import rotation, running
-from nodeagent.servershell.workers import node as worker
+from nodeagent.servershell.workers import node as worker_node
 
 
 class PeerInfoProvider:
@@ -62,7 +62,7 @@ class PeerInfoProvider:
         return revision.deferral.progress(progress)
 
     def _running_pins(
-        self, nodes: Iterable[worker.Node], version: names.Version
+        self, nodes: Iterable[worker_node.Node], version: names.Version
     ) -> dict[names.RoleName, tuple[str, ...]]:
         """Return the secrets of each role whose worker process has reported on the running revision."""
         result = dict[names.RoleName, tuple[str, ...]]()

@@ -35,7 +35,7 @@ from coordinator.propagation import mirror, operations, stopwatch
 from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
-from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.transfer import encoding
 from coordinator.support import atomic_file, machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
@@ -91,7 +91,7 @@ class AgentEnv(msgspec.Struct, frozen=True):
     """The signed list of trusted keys (`trust`) that is stored with the server's identity. The local configuration
     cache may have a newer one.
     """
-    joined: tuple[hop.Parent, ...]
+    joined: tuple[protocol_events.Parent, ...]
     ground: driver.DriverEnv
     launcher: effects.Launcher
     forks: fork_client.ForkClient | None = None

@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.config import expansion, model, topology, validation
 from coordinator.config.migration import kinds, mic, steps
 from coordinator.host import role_types
-from tests.unit.coordinator.config import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
 
 CATALOGUE = role_types.load()
 SLEEPS = ["sleep", "9"]
@@ -19,7 +19,7 @@ Plain = Any
 Change = Callable[[Plain], object]
 
 
-def _base(change: Change = world.nothing) -> model.Document:
+def _base(change: Change = dynamic_rules.nothing) -> model.Document:
     def wider(plain: Plain) -> None:
         commands = {"command": SLEEPS, "standby": SLEEPS, "synced": ["true"], "promote": ["true"]}
         plain["roles"]["db"] = {"type": "process", "params": commands | {"stateful": True}}
@@ -28,7 +28,7 @@ def _base(change: Change = world.nothing) -> model.Document:
         plain["structure"]["north"]["n3"] = []
         change(plain)
 
-    return world.base(wider)
+    return dynamic_rules.base(wider)
 
 
 def _site(plain: Plain, server: str) -> str:
@@ -152,11 +152,13 @@ def _seen(
 ) -> kinds.ObservedState:
     held = mic.member_addresses(expansion.expand(active)) if members is None else members
     everyone = frozenset({*topology.site_by_server(_base())})
-    live = [world.transition.DocumentInUse(names.Version(1, 9), active)]
-    live += [world.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older]
+    live = [dynamic_rules.transition.DocumentInUse(names.Version(1, 9), active)]
+    live += [
+        dynamic_rules.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older
+    ]
     facts = {mic.FACT: mic.format_members(held)}
     return kinds.ObservedState(
-        CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=world.TODAY
+        CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=dynamic_rules.TODAY
     )
 
 

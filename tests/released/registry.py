@@ -10,10 +10,9 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from coordinator import effects
-from coordinator.api.http import answer_cache as kept_answers
-from coordinator.api.http import forwarding
+from coordinator.api.http import answer_cache, forwarding
 from coordinator.api.requests import parameters
-from coordinator.api.responses import headers as api_answers
+from coordinator.api.responses import headers
 from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
 from coordinator.apitypes import frames as direct_frames
 from coordinator.artifacts import manifest, pack, retention, worker
@@ -378,10 +377,10 @@ _RESPONSES: dict[str, Any] = {
 
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "store socket answer": (role_metrics._Response,),
-    "answer cfg.upload": (api_answers._WithDraft,),
-    "answer cfg.apply": (api_answers._Versioned,),
-    "answer cfg.status": (kept_answers._Versioned, forwarding._Indexed),
-    "answer cfg.show": (api_answers._WithRevision,),
+    "answer cfg.upload": (headers._WithDraft,),
+    "answer cfg.apply": (headers._Versioned,),
+    "answer cfg.status": (answer_cache._Versioned, forwarding._Indexed),
+    "answer cfg.show": (headers._WithRevision,),
     "answer servers.enroll": (enroll.Enrollment,),
     "answer domains.export": (domains._Export,),
     "problem": (api_client.Problem, https._ApiErrorFields),

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import names, role
-from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import events as protocol_events
 from nodeagent.basedrole import events, follower, lifecycle
 from tests.simulation import process, roles
 
@@ -57,8 +57,8 @@ class NodeProcess(process.Process):
         own = self._roles.deadline
         return self.machine.deadline if own is None else min(own, self.machine.deadline)
 
-    def handle(self, event: hop.Input) -> Iterable[object]:
-        if isinstance(event, hop.Tick):
+    def handle(self, event: protocol_events.Input) -> Iterable[object]:
+        if isinstance(event, protocol_events.Tick):
             return (*self.machine.handle(event, self.now), *self._roles.handle(events.Tick(), self.now))
         return self.machine.handle(event, self.now)
 

@@ -9,19 +9,19 @@ from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, messages, objects
-from coordinator.propagation.protocol import events as hop
-from nodeagent.basedrole import events as roles
+from coordinator.propagation.protocol import events as protocol_events
+from nodeagent.basedrole import events as role_events
 from nodeagent.basedrole import follower
 from nodeagent.servershell import core, events
 from nodeagent.supervision import machine
 from tests.simulation import coordinator_model, copies, disk, nodes, process
-from tests.simulation import roles as hosting
+from tests.simulation import roles as simulated_roles
 
 BOOTS_PER_START = 1 << 20
 RESTART_S = 2.0
 """After which the system's own supervisor starts a ServerShell again that could not write."""
 
-Services = Callable[["Server", nodes.NodeProcess, roles.DesiredRole], hosting.Service | None]
+Services = Callable[["Server", nodes.NodeProcess, role_events.DesiredRole], simulated_roles.Service | None]
 
 
 class ShellProcess(process.Process):
@@ -37,9 +37,9 @@ class ShellProcess(process.Process):
         self._ledger = cache
         self._listens = ""
 
-    def handle(self, event: hop.Input) -> tuple[object, ...]:
+    def handle(self, event: protocol_events.Input) -> tuple[object, ...]:
         outputs = self.machine.handle(event, self.now)
-        if isinstance(event, hop.StoreResult):
+        if isinstance(event, protocol_events.StoreResult):
             self.env.checks.accepted(f"shell {self._server.name}", self._ledger.load().accepted)
             self.env.checks.accepted(f"shell {self._server.name}", self.machine.content.version)
         return outputs
@@ -47,9 +47,9 @@ class ShellProcess(process.Process):
     def _do(self, output: object) -> None:
         """Each report of the server about itself is checked as soon as it is sent."""
         match output:
-            case hop.Send(frame=messages.Ack(state)):
+            case protocol_events.Send(frame=messages.Ack(state)):
                 self.env.checks.says(self._server.id, state)
-            case hop.Send(frame=messages.Hello(ack=ack)) if ack is not None:
+            case protocol_events.Send(frame=messages.Hello(ack=ack)) if ack is not None:
                 self.env.checks.says(self._server.id, ack)
             case _:
                 pass
@@ -135,7 +135,7 @@ class Server:
         self.up = True
         self.disk = disk.MemoryDisk()
         self.states: dict[names.RoleName, disk.MemoryDisk] = {}
-        self.memory: dict[names.NodeName, dict[names.RoleName, roles.DesiredRole]] = {}
+        self.memory: dict[names.NodeName, dict[names.RoleName, role_events.DesiredRole]] = {}
         self.nodes: dict[int, nodes.NodeProcess] = {}
         self.shell: ShellProcess | None = None
         self.spawns_fail = 0
@@ -174,7 +174,7 @@ class Server:
         self._env.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(coordinator_model.CLUSTER, messages.ChildKind.SHELL, "", self.id)
         boot = cache.increment_boot_counter()
-        joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
+        joined = tuple(protocol_events.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, bodies, boot, joined, floor)
         if (began := cache.unconfirmed_accepted_at()) is not None:
             made.running.resume(began, self.machine)
@@ -185,7 +185,7 @@ class Server:
         self._env.network.listen(self.socket, 0, self.shell)
         for pid, node in self.nodes.items():
             self.shell.call(_NodeInput(events.NodeAdopted(node.spec.identity.node, self._process(pid)), made))
-        self.shell.feed(hop.Tick())
+        self.shell.feed(protocol_events.Tick())
         self.shell.call(_NodeInput(events.AdoptionFinished(), made))
 
     def _tell(self, event: events.NodeInput) -> None:

@@ -12,7 +12,7 @@ from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
 from coordinator.runtime.relay import state_machine
-from nodeagent.basedrole import events as roles
+from nodeagent.basedrole import events as role_events
 from tests.simulation import coordinator_model, copies, disk, nodes, process
 
 POLL_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
@@ -27,7 +27,7 @@ class RelayProcess(process.Process):
         self,
         env: process.ProcessEnv,
         node: nodes.NodeProcess,
-        wanted: roles.DesiredRole,
+        wanted: role_events.DesiredRole,
         server: names.ServerId,
         state: disk.MemoryDisk,
     ) -> None:
@@ -128,7 +128,7 @@ class MasterProcess(process.Process):
         self,
         env: process.ProcessEnv,
         node: nodes.NodeProcess,
-        wanted: roles.DesiredRole,
+        wanted: role_events.DesiredRole,
         model: coordinator_model.CoordinatorModel,
     ) -> None:
         self.model = model

@@ -10,7 +10,7 @@ from aetcd.rpc import rpc_pb2
 from coordinator import errors
 from coordinator.api.etcd import ranges, refusals, service, snapshot, spans, transactions
 from coordinator.domains import accounts
-from coordinator.mic.keyspace import transactions as keyspace
+from coordinator.mic.keyspace import transactions as keyspace_transactions
 from coordinator.mic.kv import operations
 from coordinator.mic.state import keys
 from coordinator.store import commands
@@ -56,7 +56,7 @@ async def put(call: service.Call) -> Any:
     key = spans.from_request_range(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)
     access.rights.check_write(key)
-    branches = keyspace.Branches(success=(commands.Put(key, request.value, request.lease),))
+    branches = keyspace_transactions.Branches(success=(commands.Put(key, request.value, request.lease),))
     if request.lease:
         await operations.check_leases_and_deletes(access, branches)
     result = await access.space.commit(branches)

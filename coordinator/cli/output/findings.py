@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli.output import printing
-from coordinator.config import findings as faults
+from coordinator.config import findings
 from coordinator.config.changes import rendering
 
 
@@ -16,12 +16,12 @@ class InvalidError(errors.TiercastError):
 
     code = "invalid"
 
-    def __init__(self, items: Sequence[faults.Finding], texts: Mapping[str, str]) -> None:
+    def __init__(self, items: Sequence[findings.Finding], texts: Mapping[str, str]) -> None:
         super().__init__(self._summary(items))
         self.findings = tuple(items)
         self.texts = dict(texts)
 
-    def _summary(self, items: Sequence[faults.Finding]) -> str:
+    def _summary(self, items: Sequence[findings.Finding]) -> str:
         return summary(items)
 
 
@@ -32,26 +32,26 @@ class ForbiddenError(InvalidError):
 
     code = "refused"
 
-    def _summary(self, items: Sequence[faults.Finding]) -> str:
+    def _summary(self, items: Sequence[findings.Finding]) -> str:
         return (
             f"refused by {', '.join(dict.fromkeys(finding.rule for finding in items))}; nothing was changed"
         )
 
 
-def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
+def lines(items: Sequence[findings.Finding], texts: Mapping[str, str]) -> str:
     """Format validation errors and warnings for the terminal. Each one includes its source line if `texts` contains
     the file's text or the server has sent the line.
     """
     return "\n".join(_render(finding, texts.get(finding.file, "")) for finding in items)
 
 
-def _render(finding: faults.Finding, text: str) -> str:
+def _render(finding: findings.Finding, text: str) -> str:
     if not text and isinstance(finding, base.Fault):
         return rendering.render_finding_with_line(finding, finding.text, finding.caret)
     return rendering.render_finding(finding, text)
 
 
-def summary(items: Sequence[faults.Finding]) -> str:
+def summary(items: Sequence[findings.Finding]) -> str:
     """Return a count such as `invalid: 2 errors, 1 warning`."""
     error_count = sum(finding.severity == "error" for finding in items)
     return f"invalid: {printing.count(error_count, 'error')}, {printing.count(len(items) - error_count, 'warning')}"

@@ -9,7 +9,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.config import expansion, findings
 from coordinator.config.compiler import parameters
-from coordinator.config.reading import document as reading
+from coordinator.config.reading import document as document_reading
 
 _FIELDS = ("type", "like", "order", "group", "id", "enabled", "separate", "node", "interface")
 
@@ -39,7 +39,7 @@ class Explanation(msgspec.Struct, frozen=True):
     """
 
 
-def explain_role(traced: reading.TracedReading, name: str) -> Explanation:
+def explain_role(traced: document_reading.TracedReading, name: str) -> Explanation:
     """Explain a role of a document that was read without errors. Raises `NotFoundError` if the document has no
     such role.
     """
@@ -68,7 +68,9 @@ _Item = tuple[str, Any, findings.Path]
 """A name, a value, and the value's path in the flat document."""
 
 
-def _explain_value(traced: reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
+def _explain_value(
+    traced: document_reading.TracedReading, name: str, value: object, path: findings.Path
+) -> Value:
     document = traced.reading.document
     assert document is not None
     if traced.compiled is not None and path[0] != "sites":
@@ -81,7 +83,7 @@ def _explain_value(traced: reading.TracedReading, name: str, value: object, path
 
 
 def _value_with_source_position(
-    traced: reading.TracedReading, name: str, value: object, path: findings.Path
+    traced: document_reading.TracedReading, name: str, value: object, path: findings.Path
 ) -> Value:
     if traced.compiled is not None and traced.compiled.origins.is_default(path):
         return Value(name, value, "", 0, "")

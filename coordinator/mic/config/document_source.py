@@ -24,7 +24,7 @@ from coordinator.config.changes import rendering, site_renames
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
 from coordinator.mic.config import active_grants, compiling, kept_source, recompiled, renames, running_system
-from coordinator.mic.request import context, rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
 from coordinator.support import wording
@@ -391,7 +391,7 @@ async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Pre
     prepared_revision = ctx.state.prepared
     is_known = (
         prepared_revision is not None and prepared_revision.record.revision == revision
-    ) or rollout.was_never_active(ctx, revision)
+    ) or rollout_history.was_never_active(ctx, revision)
     if revision > ctx.state.version.revision and not is_known:
         raise errors.NotFoundError(
             f"revision {revision} was withdrawn before it became active",

@@ -15,7 +15,7 @@ from coordinator.mic.config import (
     revision_changes,
     section_history,
 )
-from coordinator.mic.request import context, idempotency, long_poll, release_names, rollout, tracks
+from coordinator.mic.request import context, idempotency, long_poll, release_names, rollout_history, tracks
 from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
@@ -156,7 +156,7 @@ async def _applications_ended_by_recovery(ctx: context.RequestContext) -> dict[i
     """Return the applications of each staged revision that a recovery has ended, and that so has no history entry."""
     known = {one.version.revision for one in ctx.state.rollouts.values()}
     parents = {
-        number: rollout.previous_revision(ctx, number)
+        number: rollout_history.previous_revision(ctx, number)
         for number, record in ctx.state.records.items()
         if ctx.state.document.applications
         and number not in known
@@ -172,7 +172,7 @@ async def _applications_ended_by_recovery(ctx: context.RequestContext) -> dict[i
 async def _rollback_revision(ctx: context.RequestContext) -> int:
     """Return the revision that undoes the last active change of the document or of the view's application, or 0."""
     if not ctx.track:
-        return rollout.default_rollback_revision(ctx)
+        return rollout_history.default_rollback_revision(ctx)
     try:
         return await section_history.revision_to_restore(ctx.root, ctx.track)
     except (errors.NotFoundError, errors.RefusedError):
@@ -222,8 +222,8 @@ def _revision(
         issued=record.issued,
         outcome=staged.state
         if staged
-        else rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
-        parent=rollout.previous_revision(ctx, record.revision),
+        else rollout_history.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
+        parent=rollout_history.previous_revision(ctx, record.revision),
         applications=_applications(ctx, record.revision) or applications,
         continues_in=staged.version.revision if staged else 0,
         first_revision=release_names.first_revision(ctx, record.revision),
@@ -268,10 +268,10 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     prepared = ctx.root.state.prepared
     if prepared is not None and prepared.record.revision == version.revision:
         return "prepared"
-    is_withdrawn = version.revision > ctx.state.version.revision or rollout.was_never_active(
+    is_withdrawn = version.revision > ctx.state.version.revision or rollout_history.was_never_active(
         ctx, version.revision
     )
-    is_withdrawn = is_withdrawn or rollout.was_withdrawn_by_recovery(ctx, version.revision)
+    is_withdrawn = is_withdrawn or rollout_history.was_withdrawn_by_recovery(ctx, version.revision)
     return "withdrawn" if is_withdrawn else "superseded"
 
 

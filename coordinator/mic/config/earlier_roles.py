@@ -11,7 +11,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, identities, model, standby
 from coordinator.config.changes import data_sets, returning_data, site_renames
-from coordinator.mic.request import context, rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import keys, records, removed_names
 
 SEARCHED_BYTES = 32 * 1024 * 1024  # all stored revisions, unless the system has thousands of servers
@@ -106,7 +106,7 @@ async def data_set_histories(
     revisions = {
         number: one
         for number, one in (await _revisions(ctx)).items()
-        if number <= ctx.state.version.revision and not rollout.was_never_active(ctx, number)
+        if number <= ctx.state.version.revision and not rollout_history.was_never_active(ctx, number)
     }
     copies, holders, result = _DataSetTracer(ctx, revisions), await _last_active_instances(ctx), []
     for members in started:

@@ -34,7 +34,7 @@ from coordinator.config.changes import transition
 from coordinator.mic.config import document_source, earlier_roles, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
-from coordinator.mic.request import context, rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import failover, keys, state
 from coordinator.mic.state import membership as state_membership
 from coordinator.propagation import convergence
@@ -148,7 +148,7 @@ async def servers_by_revision(
     active, stored_revisions = ctx.state.version.revision, sorted(ctx.state.records)
     if restored:
         stored_revisions = [
-            n for n in stored_revisions if n >= restored and not rollout.was_never_active(ctx, n)
+            n for n in stored_revisions if n >= restored and not rollout_history.was_never_active(ctx, n)
         ]
     for (oldest, following), servers in _servers_by_revision_range(ctx).items():
         outlines: set[names.Digest] = set()

@@ -10,7 +10,7 @@ from coordinator import errors, names
 from coordinator.config import findings, model
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import plan
-from coordinator.mic.request import context, rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import chunks, keys, membership
 from coordinator.store import commands
 
@@ -35,7 +35,7 @@ async def load_summary(ctx: context.RequestContext, revision: int) -> change_sum
         return _SUMMARY.decode(stored)
     if revision not in ctx.state.records:
         return None
-    before, after = await ctx.body(rollout.previous_revision(ctx, revision)), await ctx.body(revision)
+    before, after = await ctx.body(rollout_history.previous_revision(ctx, revision)), await ctx.body(revision)
     if before is None or after is None or max(len(before), len(after)) > plan.LARGE_BYTES:
         return None
     compare = functools.partial(_summarise_difference, ctx, before, after)

@@ -7,8 +7,7 @@ from coordinator.apitypes import base
 from coordinator.config import application_parts, applications, release_labels
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
-from coordinator.mic.request import context, release_names, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, release_names, rollout_history, tracks
 from coordinator.mic.state.rollout_record import Record
 
 
@@ -43,7 +42,7 @@ async def recompiled_applications(ctx: context.RequestContext, old: int, new: in
 
 async def edits_other_sections(ctx: context.RequestContext, revision: int, application: str) -> bool:
     """Return whether a revision changes more than an application's section, or can no longer be compared with its parent."""
-    parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
+    parent = rollout_history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
     return not parent or bool(await edited_sections(ctx, parent, revision) - {application})
 
 
@@ -55,7 +54,9 @@ async def may_edit_other_sections(ctx: context.RequestContext, revision: int, ap
         return True
     entries = ctx.state.rollouts.values()
     is_of_team = any(one.is_of_team and one.version.revision == revision for one in entries)
-    return not (is_of_team or await have_sources(ctx, history.previous_revision(ctx, revision), revision))
+    return not (
+        is_of_team or await have_sources(ctx, rollout_history.previous_revision(ctx, revision), revision)
+    )
 
 
 async def staged_release_to_undo(ctx: context.RequestContext, application: str) -> tuple[str, Record] | None:
@@ -184,7 +185,7 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     own, active = tracks.context_for_application(ctx, application), ctx.state.version.revision
     await _check_last_release(ctx, application)
     other_text = 0  # the best revision whose section differs without any effect
-    for revision in history.rollback_candidates(own):
+    for revision in rollout_history.rollback_candidates(own):
         if application in await edited_sections(ctx, revision, active):
             document = await ctx.document(revision)
             if document is not None and application in applications.of_document(document):
@@ -209,7 +210,7 @@ async def revision_after_withdrawal(ctx: context.RequestContext, application: st
         if (
             revision <= active
             and revision in ctx.state.records
-            and not history.was_never_active(ctx, revision)
+            and not rollout_history.was_never_active(ctx, revision)
             and application not in await edited_sections(ctx, revision, active)
         ):
             return revision
@@ -220,7 +221,7 @@ async def _check_last_release(ctx: context.RequestContext, application: str) -> 
     """Reject the rollback of a section if the application's own last release has edited only the shared part."""
     for entry in tracks.history_of_applications(ctx.state, (application,)):
         revision = entry.version.revision
-        parent = history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
+        parent = rollout_history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
         if not parent or application in (edited := await edited_sections(ctx, parent, revision)):
             return
         if (

@@ -19,8 +19,7 @@ from coordinator.config import applications, release_labels
 from coordinator.config.changes import diff, renames, transition, undone
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, section_history
-from coordinator.mic.request import context, release_names, tracks
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, release_names, rollout_history, tracks
 from coordinator.support import wording
 
 LOOKED_AT = 5  # each further revision is one more document to read
@@ -66,7 +65,7 @@ async def _warnings(
     lost = ctx.state.document.templates.keys() - document.document.templates.keys()
     omitted = lost & await declared_templates(document.texts) if found and lost else set()
     for number, places in sorted(found.items(), reverse=True):
-        parent = request_rollout.previous_revision(ctx, number)
+        parent = rollout_history.previous_revision(ctx, number)
         before, after = await ctx.body(parent), await ctx.body(number)
         if before is None or after is None:
             continue  # pruned during the search
@@ -124,7 +123,7 @@ def _revisions(ctx: context.RequestContext, application: str) -> Iterator[int]:
         return
     number = ctx.state.version.revision
     while number in ctx.state.records:
-        parent = request_rollout.previous_revision(ctx, number)
+        parent = rollout_history.previous_revision(ctx, number)
         yield number
         number = parent
 
@@ -149,7 +148,7 @@ async def _find_undone_changes(
         return narrowed.setdefault(record.digest, result)
 
     for number in itertools.islice(_revisions(ctx, application), LOOKED_AT + PASSED):
-        parent = request_rollout.previous_revision(ctx, number) if number in ctx.state.records else 0
+        parent = rollout_history.previous_revision(ctx, number) if number in ctx.state.records else 0
         if (before := await narrow(parent)) is None or (after := await narrow(number)) is None:
             break
         bodies = (before, after, change.active, change.target)

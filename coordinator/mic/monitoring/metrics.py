@@ -16,8 +16,7 @@ from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
 from coordinator.mic.programs import role_lookup
-from coordinator.mic.request import context, health, server_requests
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, health, rollout_history, server_requests
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout.reports import overview
 from coordinator.mic.servers import unplaced
@@ -276,13 +275,13 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     rollout = ctx.state.rollouts.get(ctx.state.rollout)
     if rollout is None:
         return
-    current = request_rollout.with_current_state(ctx, rollout)
+    current = rollout_history.with_current_state(ctx, rollout)
     states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
     yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
     text = "1 if the remaining servers only wait for their maintenance window or for a thaw"
     yield _value("rollout_waiting_for_window", text, restart_status.all_wait_for_windows(ctx))
     text = "Time from the activation to the last ack, or until now"
-    yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, rollout))
+    yield _value("rollout_duration_seconds", text, rollout_history.elapsed_s(ctx, rollout))
     numbers: dict[str, float] = {
         "ready": current.ready,
         "reachable": current.reachable,

@@ -17,8 +17,7 @@ from coordinator import errors, names
 from coordinator.apitypes import traces
 from coordinator.host import logs
 from coordinator.mic.config import revision_traces
-from coordinator.mic.request import context, server_requests
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, rollout_history, server_requests
 from coordinator.mic.state import records
 from coordinator.propagation import convergence, operations, stopwatch
 from coordinator.propagation.protocol import messages
@@ -74,7 +73,7 @@ async def trace(
     """Return the stored trace of a finished rollout, or the trace so far of a running one. Raises `NotFoundError`
     if the revision has no trace.
     """
-    entry = request_rollout.find(ctx, request.rollout)
+    entry = rollout_history.find(ctx, request.rollout)
     stored_trace = await revision_traces.of_revision(ctx, entry.version.revision)
     if stored_trace is not None and stored_trace.view:
         return msgspec.json.decode(stored_trace.view, type=traces.TraceView)
@@ -100,7 +99,7 @@ async def reconcile(ctx: context.RequestContext) -> None:
     active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_LastStoredTrace)
     if active is None or not _is_tracked(ctx, active):
         return
-    state = str(request_rollout.with_current_state(ctx, active).state)
+    state = str(rollout_history.with_current_state(ctx, active).state)
     has_completed = state == convergence.RolloutState.CONVERGED and stored.state != state
     if state != _RUNNING and (stored.rollout != active.id or has_completed):
         stored.rollout, stored.state = active.id, state
@@ -122,13 +121,13 @@ async def _store_trace(ctx: context.RequestContext, entry: records.Rollout) -> N
 
 def _is_tracked(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     """Return whether this coordinator activated the revision and is still tracking its rollout."""
-    return request_rollout.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
+    return rollout_history.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
 
 
 async def _build_trace(
     ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
-    now = request_rollout.with_current_state(ctx, entry)
+    now = rollout_history.with_current_state(ctx, entry)
     commit_ms = max(0.0, ctx.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     sites, slowest = _sites_slowest_first(ctx)
     critical_paths = await _request_timings(

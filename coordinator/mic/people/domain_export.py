@@ -13,7 +13,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import digests
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
 from coordinator.support import wording
@@ -35,17 +35,17 @@ async def export(
     password hashes. Raises `NotAllowedError` if the caller may not manage all of the accounts, or the error of a
     failed commit.
     """
-    domain = keeping.resolve_domain(ctx, caller, request.domain)
+    domain = stored_accounts.resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.require_writable()
         domain_accounts, entities = (
             await accounts.list_accounts(ctx.store, domain),
             await accounts.entities(ctx.store, domain),
         )
-        keeping.check_token_scopes(
+        stored_accounts.check_token_scopes(
             caller, *(item.rank for item in domain_accounts)
         )  # the hashes allow offline guessing
-        await keeping.commit(
+        await stored_accounts.commit(
             ctx, caller, (), f"exported domain {domain} with {wording.count(len(domain_accounts), 'account')}"
         )
     file = apitypes_people.Carried(
@@ -78,7 +78,7 @@ async def import_domain(
     `ConflictError` if existing entries differ from the file and `replace` is not set, and `NotAllowedError` if the
     caller may not manage the accounts.
     """
-    domain = keeping.resolve_managed_domain(ctx, caller, request.domain or request.file.domain)
+    domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
         ctx.require_writable()
@@ -96,17 +96,19 @@ async def import_domain(
         ]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
         before = {person.name: person.rank for person in await accounts.list_accounts(ctx.store, domain)}
-        keeping.check_token_scopes(
+        stored_accounts.check_token_scopes(
             caller,
             *(person.rank for person in changed),
             *(before.get(person.name, person.rank) for person in changed),
         )
-        await keeping.check_no_escalation(ctx, caller, domain, changed)
+        await stored_accounts.check_no_escalation(ctx, caller, domain, changed)
         await last_administrator.check_import(ctx, domain, changed)
-        operations = keeping.put_operations(*wanted) + await keeping.token_updates(ctx, domain, changed)
+        operations = stored_accounts.put_operations(*wanted) + await stored_accounts.token_updates(
+            ctx, domain, changed
+        )
         if operations:
             text = f"imported domain {domain}: {len(import_plan.added)} added, {len(import_plan.conflicts)} replaced"
-            await keeping.commit(ctx, caller, operations, text)
+            await stored_accounts.commit(ctx, caller, operations, text)
         return msgspec.structs.replace(import_plan, replaced=import_plan.conflicts, conflicts=())
 
 
@@ -136,7 +138,10 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
             raise errors.UsageError(
                 f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
             )
-        name, note = keeping.validate_name(carried_person.name), keeping.validate_note(carried_person.note)
+        name, note = (
+            stored_accounts.validate_name(carried_person.name),
+            stored_accounts.validate_note(carried_person.note),
+        )
         rank, sites = accounts.rank(carried_person.role), site_limits.to_stored(carried_person.sites or None)
         site_limits.reject_limited_admin(name, rank, sites)
         result.append(
@@ -144,10 +149,12 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         )
     for entity in file.entities:
         name, role = (
-            keeping.validate_name(entity.name, "an entity"),
-            keeping.validate_name(entity.role, "a role"),
+            stored_accounts.validate_name(entity.name, "an entity"),
+            stored_accounts.validate_name(entity.role, "a role"),
         )
-        result.append(accounts.EntityRecord(domain, name, role, keeping.validate_note(entity.note), wall, by))
+        result.append(
+            accounts.EntityRecord(domain, name, role, stored_accounts.validate_note(entity.note), wall, by)
+        )
     if len({_display_name(record) for record in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result

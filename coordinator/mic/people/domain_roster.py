@@ -8,7 +8,7 @@ from coordinator import errors, names
 from coordinator.apitypes import people as apitypes_people
 from coordinator.config import core_params
 from coordinator.domains import accounts
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import domains as people_domains
 from coordinator.mic.request import context
 from coordinator.propagation import operations
@@ -36,5 +36,5 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
     caller = context.Caller(centre.name, child.peer, operations.ROSTER.name, "", centre)
     domains = await people_domains.list_domains(ctx, caller, apitypes_people.ListDomains())
-    everyone = await keeping.list_accounts(ctx, caller, apitypes_people.ListPeople())
+    everyone = await stored_accounts.list_accounts(ctx, caller, apitypes_people.ListPeople())
     return apitypes_people.Roster(ctx.clock.wall(), ctx.state.version, domains.domains, everyone.people)

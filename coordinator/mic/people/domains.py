@@ -15,7 +15,7 @@ from coordinator.apitypes import people as apitypes_people
 from coordinator.config import findings
 from coordinator.domains import accounts
 from coordinator.mic.keyspace import key_access
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context, visibility
 from coordinator.store import commands
 from coordinator.support import wording
@@ -63,8 +63,11 @@ async def attach_entity(
     invalid name, `NotAllowedError` if the caller may not manage the domain, and `NoSpaceError` if the domain has
     reached its limit of entities.
     """
-    domain = keeping.resolve_managed_domain(ctx, caller, request.domain)
-    name, note = keeping.validate_name(request.name, "an entity"), keeping.validate_note(request.note)
+    domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
+    name, note = (
+        stored_accounts.validate_name(request.name, "an entity"),
+        stored_accounts.validate_note(request.note),
+    )
     async with ctx.write_lock:
         ctx.require_writable()
         _check_role_runs(ctx, caller, request.role)
@@ -79,7 +82,7 @@ async def attach_entity(
             )
         record = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
         suffix = f" (previously attached to {before.role})" if before is not None else ""
-        await keeping.commit(ctx, caller, keeping.put_operations(record), text + suffix)
+        await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(record), text + suffix)
     return apitypes_people.Done(text + suffix)
 
 
@@ -111,7 +114,7 @@ async def detach_entity(
     """Detach an entity from its role. Raises `NotFoundError` if the entity does not exist, and `NotAllowedError`
     if the caller may not manage the domain.
     """
-    domain = keeping.resolve_domain(ctx, caller, request.domain)
+    domain = stored_accounts.resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.require_writable()
         entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
@@ -121,7 +124,7 @@ async def detach_entity(
                 hint="run `tiercast domains list` to see the existing entities",
             )
         text = f"detached {request.name} of domain {domain} from {entities[request.name].role}"
-        await keeping.commit(ctx, caller, [commands.delete(entities[request.name].key)], text)
+        await stored_accounts.commit(ctx, caller, [commands.delete(entities[request.name].key)], text)
     return apitypes_people.Done(text)
 
 

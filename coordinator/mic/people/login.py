@@ -10,7 +10,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, tokens
 from coordinator.mic.request import context
 from coordinator.support import wording
@@ -27,11 +27,11 @@ async def login(
     ctx.require_writable()
     ttl_s = tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     domain = request.domain or ctx.master_domain
-    account = keeping.safe_account_label(request.name, domain)
+    account = stored_accounts.safe_account_label(request.name, domain)
     person = await accounts.find(ctx.store, domain, request.name)
     if person is not None and domain not in ctx.state.document.domains:
         person = None
-    await keeping.verify_password(ctx, caller, person, request.password, account)
+    await stored_accounts.verify_password(ctx, caller, person, request.password, account)
     assert person is not None
     async with ctx.write_lock:
         current = await accounts.find(ctx.store, domain, request.name)
@@ -41,8 +41,8 @@ async def login(
         record, token, operations = await tokens.build_token(
             ctx, authenticated, tokens.TokenOptions(current, accounts.Kind.LOGIN, ttl_s)
         )
-        operations += keeping.delete_operations(await _one_time_secrets_to_revoke(ctx, current))
-        await keeping.commit(ctx, authenticated, operations, f"{account} logged in")
+        operations += stored_accounts.delete_operations(await _one_time_secrets_to_revoke(ctx, current))
+        await stored_accounts.commit(ctx, authenticated, operations, f"{account} logged in")
     return tokens.issued_response(record, token)
 
 
@@ -78,7 +78,7 @@ async def create_first_admin(
             hint="log in with a name and password",
         )
     name, ttl_s = (
-        keeping.validate_name(request.name),
+        stored_accounts.validate_name(request.name),
         tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S),
     )
     plain = passwords.validate(request.password, name)
@@ -110,10 +110,10 @@ async def create_first_admin(
             ctx, authenticated, tokens.TokenOptions(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [
-            *keeping.put_operations(person),
-            *keeping.delete_operations(await last_administrator.bootstrap_tokens(ctx)),
+            *stored_accounts.put_operations(person),
+            *stored_accounts.delete_operations(await last_administrator.bootstrap_tokens(ctx)),
         ]
-        await keeping.commit(
+        await stored_accounts.commit(
             ctx,
             authenticated,
             operations,
@@ -137,7 +137,9 @@ async def logout(
         ctx.require_writable()
         account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in account_tokens if token.id == caller.person.token]
-        await keeping.commit(ctx, caller, keeping.delete_operations(own), f"{caller.name} logged out")
+        await stored_accounts.commit(
+            ctx, caller, stored_accounts.delete_operations(own), f"{caller.name} logged out"
+        )
     return apitypes_people.Done(f"{caller.name} is logged out")
 
 
@@ -147,7 +149,7 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     All tokens of the account are revoked, and so is the one-time secret. Raises `UsageError` for an invalid name or
     password, `NeedsRecoveryError` if the store needs recovery, or the error of a failed commit.
     """
-    keeping.validate_name(name)
+    stored_accounts.validate_name(name)
     plain = passwords.validate(password, name)
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)
@@ -163,9 +165,9 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
             *await accounts.tokens_of(ctx.store, domain, name),
             *await last_administrator.bootstrap_tokens(ctx),
         )
-        operations = keeping.put_operations(after) + keeping.delete_operations(
+        operations = stored_accounts.put_operations(after) + stored_accounts.delete_operations(
             {token.id: token for token in ended}.values()
         )
         text = f"{name}@{domain} is now an administrator with a new password"
-        await keeping.commit(ctx, caller, operations, text)
+        await stored_accounts.commit(ctx, caller, operations, text)
     return apitypes_people.Done(f"{text}; revoked {wording.count(len(ended), 'token')}")

@@ -12,7 +12,7 @@ from cryptography import x509
 from coordinator import errors
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.trust import authority, certificates
@@ -54,7 +54,7 @@ async def renew(
         record, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
         renewed = msgspec.structs.replace(record, made=wall, expires=wall + record.expires - record.made)
         detail = f"renewed token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.put_operations(renewed), detail)
+        await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, caller, renewed, public), ca_pem)
 

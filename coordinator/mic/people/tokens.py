@@ -12,7 +12,7 @@ from coordinator.apitypes import people as apitypes_people
 from coordinator.config import findings
 from coordinator.domains import accounts, scopes, sso
 from coordinator.host import durations
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, program_certificates
 from coordinator.mic.request import context, permissions
 from coordinator.mic.servers import enroll
@@ -87,7 +87,11 @@ async def build_token(
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
         wanted.groups,
     )  # fmt: skip
-    return record, new, [*keeping.delete_operations(obsolete), *keeping.put_operations(record)]
+    return (
+        record,
+        new,
+        [*stored_accounts.delete_operations(obsolete), *stored_accounts.put_operations(record)],
+    )
 
 
 def _check_sso_session_limit(every: tuple[accounts.TokenRecord, ...], deleted_ids: set[str]) -> None:
@@ -144,16 +148,19 @@ async def create(
             "the one-time secret of `server init` does not belong to an account",
             hint="run `tiercast login` first, or specify an account name",
         )
-    domain = keeping.resolve_managed_domain(ctx, caller, request.domain)
+    domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     token_scopes = _scopes_for_new_token(request.scopes, caller.person)
-    ttl_s, note = validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.validate_note(request.note)
+    ttl_s, note = (
+        validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S),
+        stored_accounts.validate_note(request.note),
+    )
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
         ctx.require_writable()
         added = await _missing_team_account(ctx, caller, domain, request)
-        person = added or await keeping.find(ctx, domain, request.name or caller.person.name)
+        person = added or await stored_accounts.find(ctx, domain, request.name or caller.person.name)
         if (domain, person.name) != (caller.person.domain, caller.person.name):
-            keeping.check_token_scopes(caller, person.rank)
+            stored_accounts.check_token_scopes(caller, person.rank)
         rank = accounts.rank(request.role) if request.role else person.rank
         if rank > person.rank:
             raise errors.UsageError(
@@ -166,11 +173,11 @@ async def create(
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         if added is not None:
             operations, text = (
-                [*keeping.put_operations(added), *operations],
+                [*stored_accounts.put_operations(added), *operations],
                 f"added {added.name}, and {text}",
             )
         scope_list = ", ".join(map(str, token_scopes))
-        await keeping.commit(
+        await stored_accounts.commit(
             ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text
         )
     answer = issued_response(record, token)
@@ -196,9 +203,13 @@ async def _missing_team_account(
     name = request.name
     if not name or name.startswith(sso.NAME_PREFIX) or await accounts.find(ctx.store, domain, name):
         return None
-    await keeping.check_account_limit(ctx, domain)
+    await stored_accounts.check_account_limit(ctx, domain)
     return accounts.PersonRecord(
-        domain, keeping.validate_name(name), accounts.Rank.VIEWER, made=ctx.clock.wall(), by=caller.name
+        domain,
+        stored_accounts.validate_name(name),
+        accounts.Rank.VIEWER,
+        made=ctx.clock.wall(),
+        by=caller.name,
     )
 
 
@@ -257,7 +268,7 @@ async def list_tokens(
 ) -> apitypes_people.TokensView:
     """List the tokens without their secrets, sorted by domain, name and age."""
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
-    domain = "" if everywhere else keeping.resolve_managed_domain(ctx, caller, request.domain)
+    domain = "" if everywhere else stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     wall = ctx.clock.wall()
     result = await accounts.tokens_of(ctx.store, domain, request.name)
     return apitypes_people.TokensView(
@@ -292,9 +303,9 @@ async def revoke(
                 hint="run `tiercast admin token list` to see the existing tokens",
             )
         if (record.domain, record.name) != (own_domain, caller.person.name):
-            keeping.check_token_scopes(caller, record.rank)
+            stored_accounts.check_token_scopes(caller, record.rank)
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.check_login_possible(ctx)
         text = f"revoked token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.delete_operations((record,)), text)
+        await stored_accounts.commit(ctx, caller, stored_accounts.delete_operations((record,)), text)
     return apitypes_people.Done(text)

@@ -17,7 +17,7 @@ from coordinator.host import logs, ticks
 from coordinator.mic.programs import group_events, live_groups
 from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
-from coordinator.mic.state import records as stored
+from coordinator.mic.state import records as state_records
 from coordinator.propagation import operations
 from coordinator.propagation.failover import (
     coordinating,
@@ -327,7 +327,7 @@ class ActiveRoles:
             for item in (await ctx.store.scan(keys.VOTES)).items:
                 self._stored[item.key.removeprefix(keys.VOTES).decode()] = records.VOTE.decode(item.value)
             for item in (await ctx.store.scan(keys.ACTIVE)).items:
-                holders[item.key.removeprefix(keys.ACTIVE).decode()] = stored.HOLDER.decode(
+                holders[item.key.removeprefix(keys.ACTIVE).decode()] = state_records.HOLDER.decode(
                     item.value
                 ).instance
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -362,7 +362,7 @@ class ActiveRoles:
             for event in events:
                 _LOG.info("active instance changed", server=event.server, reason=event.reason)
 
-    def _event(self, record: records.Record) -> stored.Event | None:
+    def _event(self, record: records.Record) -> state_records.Event | None:
         """Return the event that announces a standby group's new active instance. Return None if no instance has
         newly become active.
 
@@ -381,7 +381,7 @@ class ActiveRoles:
         reason += f" ({record.failure or record.cause}; fencing number {record.fence})"
         state, server = self._ctx.state, record.holder.server
         site = topology.site_by_server(state.document).get(server, "")
-        return stored.Event(
+        return state_records.Event(
             self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason,
             applications=applications.owners(state.document, record.holder.role),
         )  # fmt: skip
@@ -419,8 +419,8 @@ def _vote_operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))
     if record.holder is not None:
-        holder = stored.ActiveInstance(record.holder.server, record.holder.role)
-        return put, commands.put(keys.active(record.name), stored.encode(holder))
+        holder = state_records.ActiveInstance(record.holder.server, record.holder.role)
+        return put, commands.put(keys.active(record.name), state_records.encode(holder))
     return (put,) if record.synced else (put, commands.delete(keys.active(record.name)))
 
 
@@ -430,4 +430,6 @@ def _dissolve_operations(before: records.Vote | None, vote: records.Vote) -> tup
     if holder is None or vote.record.holder is not None:
         return ()
     key = keys.LAST_ACTIVE + vote.record.name.encode()
-    return (commands.put(key, stored.encode(stored.ActiveInstance(holder.server, holder.role))),)
+    return (
+        commands.put(key, state_records.encode(state_records.ActiveInstance(holder.server, holder.role))),
+    )

@@ -9,8 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from coordinator import names
 from coordinator.config import secret_references
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending, restart_status, urgent_fixes
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import objects, restarts
@@ -110,7 +109,7 @@ def _for_undos(
         if undo := restarts.undo_revision(own):
             yield (undo, entry.site), ()
         elif restarts.undo_prefix_length(own):
-            yield (history.previous_revision(ctx, runs), entry.site), (runs,)
+            yield (rollout_history.previous_revision(ctx, runs), entry.site), (runs,)
 
 
 def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -> Iterator[_Need]:
@@ -128,7 +127,7 @@ def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -
         if (
             len(numbers) > 1
             and newest <= state.version.revision
-            and not history.was_never_active(ctx, newest)
+            and not rollout_history.was_never_active(ctx, newest)
         ):
             yield newest, site
 
@@ -146,7 +145,7 @@ def _for_started_rotations(ctx: context.RequestContext, state: mic_state.State) 
         for one in changes
         if one.change.conditions.rotates
         and oldest <= one.change.revision < state.version.revision
-        and not history.was_never_active(ctx, one.change.revision)
+        and not rollout_history.was_never_active(ctx, one.change.revision)
     ]
     running: dict[names.SiteName, dict[names.ServerName, int]] = {}
     for server, entry in ctx.convergence.targets.items() if owed else ():

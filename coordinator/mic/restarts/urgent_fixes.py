@@ -11,8 +11,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import features, limits, names
 from coordinator.apitypes import problems
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.state import records as state_records
 from coordinator.mic.state import state as mic_state
@@ -73,9 +72,9 @@ def passed_revisions(state: mic_state.State, applications: Collection[str], revi
 
 def _is_undone(state: mic_state.State, entry: state_records.Rollout) -> bool:
     """Return whether a release was aborted or reverted. The outcome `failed` alone may also mean that it has stayed."""
-    outcomes = {entry.state, history.recorded_outcome(entry)}
+    outcomes = {entry.state, rollout_history.recorded_outcome(entry)}
     if convergence.RolloutState.FAILED not in outcomes:
-        return not outcomes.isdisjoint((history.REVERTED, convergence.RolloutState.ABORTED))
+        return not outcomes.isdisjoint((rollout_history.REVERTED, convergence.RolloutState.ABORTED))
     assert state.content.target is not None
     return restarts.has_undo(state.content.target.content, entry.version.revision)
 

@@ -18,8 +18,7 @@ from coordinator.mic.config import (
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging
 from coordinator.mic.outbox import backlogs
-from coordinator.mic.request import context
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.rollout.actions import engine
 from coordinator.mic.rollout.planning import guards, policy_inputs, staged_renames, strategy
 from coordinator.mic.rollout.rules import policy
@@ -104,7 +103,7 @@ async def propose(
 def _restored_revision(ctx: context.RequestContext, change: request.ChangeRequest) -> int:
     """Return the formerly active revision to which a rollback returns, or 0."""
     restored = change.source.revision if change.is_rollback else 0
-    return 0 if restored and history.was_never_active(ctx, restored) else restored
+    return 0 if restored and rollout_history.was_never_active(ctx, restored) else restored
 
 
 async def _stopped_renames(

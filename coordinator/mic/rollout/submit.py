@@ -23,8 +23,7 @@ from coordinator.mic.config import (
 )
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import plan_pages
-from coordinator.mic.request import context, idempotency, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, idempotency, rollout_history, tracks
 from coordinator.mic.rollout import proposing, starting
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import (
@@ -546,7 +545,7 @@ async def _document_from_history(
             )
             change = msgspec.structs.replace(change, message=message)
         return change, await routing.with_section(ctx, caller, change.application, change.source)
-    revision = change.source.revision or history.default_rollback_revision(ctx)
+    revision = change.source.revision or rollout_history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
     message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)

@@ -13,7 +13,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv, people
 from coordinator.apitypes import sso as api
 from coordinator.domains import accounts, sso
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import site_limits, tokens
 from coordinator.mic.request import authentication, context
 from coordinator.mic.sso import access, identities, settings, tickets, urls
@@ -144,7 +144,7 @@ async def _issue_session(
         f"logged in as {grant.rank.label}{site_limits.format_suffix(grant.sites)} with token {record.id} "
         f"(subject {identity.subject[:_SUBJECT_CHARACTERS]!r}, groups: {wording.listing(groups)})"
     )
-    await keeping.commit(ctx, caller, operations, detail)
+    await stored_accounts.commit(ctx, caller, operations, detail)
     return tokens.issued_response(record, token)
 
 

@@ -14,7 +14,7 @@ from coordinator.apitypes import kv, people
 from coordinator.apitypes import sso as api
 from coordinator.config import findings
 from coordinator.domains import accounts, sso
-from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import site_limits, tokens
 from coordinator.mic.request import context
 from coordinator.mic.secrets import access as secret_access
@@ -60,7 +60,7 @@ async def configure(
     `NotFoundError` if the client secret is not stored, `ConflictError` after a concurrent change, or any error of
     `access.connect_to_provider`.
     """
-    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
+    stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     ctx.require_writable()
     before = await sso.load(ctx.store)
     changes = {name: value for name, value in msgspec.structs.asdict(request).items() if value is not None}
@@ -126,7 +126,7 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
     """Turn single sign-on off by removing its settings and ending all of its sessions. Raises `NotAllowedError`
     unless the caller's token may manage administrators.
     """
-    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
+    stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
         ctx.require_writable()
         if await sso.load(ctx.store) is None:
@@ -146,7 +146,7 @@ async def map_group(
     administrators, `NotFoundError` if single sign-on is off or a site is unknown, and `NoSpaceError` if too many
     groups are mapped.
     """
-    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
+    stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     _check_text("the name of a group", request.group)
     grant = sso.Grant(
         accounts.rank(request.role),
@@ -185,7 +185,7 @@ async def unmap_group(
     """Remove the mapping of an identity provider's group to a role. Raises `NotAllowedError` unless the caller's
     token may manage administrators, and `NotFoundError` if the group is not mapped.
     """
-    keeping.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
+    stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
         ctx.require_writable()
         current, unknown = await require_settings(ctx), request.group[:80]
@@ -211,7 +211,7 @@ async def _store_group_mappings(
         if grant is None:
             ended.append(session)
         elif grant != sso.Grant(session.rank, session.sites, session.scopes):
-            operations += keeping.put_operations(
+            operations += stored_accounts.put_operations(
                 msgspec.structs.replace(
                     session, rank=grant.rank, cap=grant.rank, sites=grant.sites, scopes=grant.scopes
                 )
@@ -238,7 +238,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
                 f"{request.name[:130]!r} has no single sign-on session",
                 hint="run `tiercast admin token list` to see the sessions",
             )
-        keeping.check_token_scopes(caller, *(session.rank for session in ended))
+        stored_accounts.check_token_scopes(caller, *(session.rank for session in ended))
         user = "all single sign-on users" if request.everyone else ended[0].name
         return await _commit_and_end_sessions(ctx, caller, [], ended, f"logged out {user}")
 
@@ -258,5 +258,5 @@ async def _commit_and_end_sessions(
     wall = ctx.clock.wall()
     if active := sum(not session.is_expired(wall) for session in ended):
         detail += f"; ended {wording.count(active, 'session')}"
-    await keeping.commit(ctx, caller, operations + keeping.delete_operations(ended), detail)
+    await stored_accounts.commit(ctx, caller, operations + stored_accounts.delete_operations(ended), detail)
     return people.Done(detail)

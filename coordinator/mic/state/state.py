@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import expansion, model
-from coordinator.mic.state import application_rollouts as application_store
+from coordinator.mic.state import application_rollouts as state_application_rollouts
 from coordinator.mic.state import chunks, keys, prefetch, rollout_record, rollout_store
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
@@ -60,7 +60,7 @@ class State(msgspec.Struct, frozen=True):
     latest_rollout: rollout_store.Latest = rollout_store.Latest()
     holds: tuple[state_records.Hold, ...] = ()
     """The maintenance periods and freezes, including those that have just expired."""
-    application_rollouts: application_store.Rollouts = {}
+    application_rollouts: state_application_rollouts.Rollouts = {}
     """The releases of single applications. `latest_rollout` holds all other releases."""
 
     @property
@@ -149,7 +149,7 @@ async def _load(store: port.Reader, target: port.KeyValue, cluster: names.Cluste
         preparations=await _preparations(store),
         latest_rollout=await rollout_store.load(store, content.target.content),
         holds=await _holds(store),
-        application_rollouts=await application_store.load(store, content.target.content),
+        application_rollouts=await state_application_rollouts.load(store, content.target.content),
     )
 
 

@@ -16,7 +16,7 @@ from coordinator.config import applications
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
-from coordinator.mic.request import context, long_poll, program_output, release_names, rollout
+from coordinator.mic.request import context, long_poll, program_output, release_names, rollout_history
 from coordinator.mic.state import event_log
 from coordinator.mic.views import event_applications, status
 from coordinator.propagation import convergence
@@ -55,7 +55,7 @@ def take_snapshot(
         current.rollouts.get(current.rollout),
         current.records.get(current.version.revision),
     )
-    now = None if rollout_entry is None else rollout.with_current_state(ctx, rollout_entry)
+    now = None if rollout_entry is None else rollout_history.with_current_state(ctx, rollout_entry)
     facts, good, targets = observed.facts, observed.is_converged_without_warning, observed.targets
     if unwell is not None:
         converged = convergence.Sync.CONVERGED

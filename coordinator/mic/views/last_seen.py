@@ -13,8 +13,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.mic.config import revision_changes, revision_traces
-from coordinator.mic.request import context
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import kept_events, keys, records
 from coordinator.mic.views import event_applications, events, past_events
 from coordinator.propagation import convergence
@@ -184,7 +183,7 @@ class Watcher:
             return None
         now = anyio.current_time()
         self._due = now + self._rest_s if self._due is None else self._due
-        if now < self._due and not request_rollout.is_finish_unrecorded(ctx):
+        if now < self._due and not rollout_history.is_finish_unrecorded(ctx):
             return self._due - now
         self._due = None
         await self.commit()
@@ -255,7 +254,7 @@ class Watcher:
         operations += happened
         new_state = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
         rollout = new_state.rollouts.get(new_state.rollout)
-        current = None if rollout is None else request_rollout.with_current_state(ctx, rollout)
+        current = None if rollout is None else rollout_history.with_current_state(ctx, rollout)
         if current is not None and rollout is not None and _rollout_needs_saving(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
             new_state = msgspec.structs.replace(

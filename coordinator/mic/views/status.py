@@ -25,10 +25,10 @@ from coordinator.mic.request import (
     long_poll,
     other_names,
     release_names,
+    rollout_history,
     server_requests,
     tracks,
 )
-from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
@@ -56,16 +56,16 @@ async def rollout(
     since the `index` in the request, for at most `wait_s` seconds. Raises `NotFoundError` if there is no such
     rollout.
     """
-    if request_rollout.is_active(
-        ctx, request_rollout.find(ctx, request.rollout)
+    if rollout_history.is_active(
+        ctx, rollout_history.find(ctx, request.rollout)
     ):  # other rollouts do not change any more
         await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    entry = request_rollout.find(ctx, request.rollout)
+    entry = rollout_history.find(ctx, request.rollout)
     response = rollout_view(ctx, entry)
     if convergence.RolloutState.REACHED in {response.state, response.outcome}:
         reached_ms = await revision_traces.time_to_ready_ms(ctx, entry)
         response = msgspec.structs.replace(response, reached_after_ms=reached_ms)
-    if not request.by_site or not request_rollout.is_active(ctx, entry):
+    if not request.by_site or not rollout_history.is_active(ctx, entry):
         return response
     return msgspec.structs.replace(response, by_site=tuple(_progress(ctx)))
 
@@ -97,9 +97,9 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
 
 def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
     """Return the current state of a rollout."""
-    now = request_rollout.with_current_state(ctx, held)
+    now = rollout_history.with_current_state(ctx, held)
     blocking, absent = (
-        _blocking_and_offline_servers(ctx, ahead=False) if request_rollout.is_active(ctx, held) else ((), ())
+        _blocking_and_offline_servers(ctx, ahead=False) if rollout_history.is_active(ctx, held) else ((), ())
     )
     return base.RolloutView(
         id=now.id,
@@ -109,16 +109,16 @@ def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.Rol
         ready=now.ready,
         reachable=now.reachable,
         asked=now.asked,
-        elapsed_s=request_rollout.elapsed_s(ctx, held),
+        elapsed_s=rollout_history.elapsed_s(ctx, held),
         converged_after_ms=now.converged_ms,
         roles=now.roles,
         sites=now.sites,
         blocking=blocking,
         absent=absent,
         index=long_poll.index(ctx),
-        outcome=request_rollout.outcome(ctx, now.version.revision),
+        outcome=rollout_history.outcome(ctx, now.version.revision),
         first_revision=now.first_revision,
-        staged=ctx.convergence.expected.reached_count if request_rollout.is_active(ctx, held) else 0,
+        staged=ctx.convergence.expected.reached_count if rollout_history.is_active(ctx, held) else 0,
         scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
         not_installed=_count_planned(ctx) if absent else 0,
         interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),

@@ -35,7 +35,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, events, join_messages, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
-from coordinator.runtime import former_addresses as runtime_former
+from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.relay import relay_artifacts, relay_keys, state_machine, timed_relay
 from coordinator.support import job_messages, redaction
 from coordinator.trust import signing
@@ -235,7 +235,9 @@ class IcRole:
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, place) from problem
         self._listening = True
-        await self._former.follow(runtime_former.from_document(self._context, self._context.view().body))
+        await self._former.follow(
+            runtime_former_addresses.from_document(self._context, self._context.view().body)
+        )
         self._context.changed()
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
@@ -367,7 +369,7 @@ class IcRole:
         if self._relay is not None and self._prefers_server_document(view):
             self._update_parents(view.body)
         if self._listening:
-            await self._former.follow(runtime_former.from_document(self._context, view.body))
+            await self._former.follow(runtime_former_addresses.from_document(self._context, view.body))
 
     def _prefers_server_document(self, view: role.View) -> bool:
         """Return whether the relay should take the coordinator's address from its server's configuration document

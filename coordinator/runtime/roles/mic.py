@@ -38,7 +38,7 @@ from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.propagation.protocol import join_messages
 from coordinator.runtime import authority_keys, credentials, leader_seen, local_rollback, server_state
-from coordinator.runtime import former_addresses as runtime_former
+from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import (
     artifact_services,
     direct_listener,
@@ -191,7 +191,7 @@ class MicRole:
         """
         self._mics.update_from_document(view.body)
         if self._former is not None:
-            await self._former.follow(runtime_former.from_document(self._context, view.body))
+            await self._former.follow(runtime_former_addresses.from_document(self._context, view.body))
 
     async def stop(self) -> None:
         """Keep serving until every connected server has accepted the newest configuration, and then release
@@ -482,7 +482,9 @@ class MicRole:
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)
         )
-        await self._former.follow(runtime_former.from_document(self._context, self._context.view().body))
+        await self._former.follow(
+            runtime_former_addresses.from_document(self._context, self._context.view().body)
+        )
 
     def _join_credentials(self) -> enrollment.PresentedIdentity:
         """Return the certificate and CAs to present to joining machines."""

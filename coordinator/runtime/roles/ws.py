@@ -22,7 +22,7 @@ from coordinator.hop import former_addresses, mic_client
 from coordinator.host import compatibility, logs, metrics, settings, ticks
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
-from coordinator.runtime import former_addresses as runtime_former
+from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import own_certificate, ws_certificate
 from coordinator.support import endpoints
 from coordinator.trust import tls
@@ -118,7 +118,7 @@ class WsRole:
         except OSError as problem:
             raise server_state.to_role_error(problem, f"{context.address}:{self._params.port}") from problem
         self._former = former_addresses.FormerAddresses(self._listen_at)
-        await self._former.follow(runtime_former.from_document(context, context.view().body))
+        await self._former.follow(runtime_former_addresses.from_document(context, context.view().body))
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._runner is not None
@@ -221,7 +221,7 @@ class WsRole:
         if self._link is not None:
             self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
         if self._former is not None:
-            await self._former.follow(runtime_former.from_document(self._context, view.body))
+            await self._former.follow(runtime_former_addresses.from_document(self._context, view.body))
 
     async def stop(self) -> None:
         """Finish the pending requests, within the HTTP server's shutdown timeout, and then stop."""

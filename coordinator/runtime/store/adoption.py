@@ -19,7 +19,7 @@ from coordinator.hop import ledger
 from coordinator.host import disk, lock
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, holds, keys, records
-from coordinator.mic.state import membership as servers
+from coordinator.mic.state import membership as state_membership
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
 from coordinator.runtime import server_state
@@ -227,15 +227,16 @@ def _corrected_admissions(
     """
     own_key = certificates.key_digest(certificates.private_key(identity.key_pem).public_key())
     changed = {
-        admission.server_id: admission for admission in servers.updates_on_activation(content, expanded)
+        admission.server_id: admission
+        for admission in state_membership.updates_on_activation(content, expanded)
     }
     for server, signed in content.admissions.items():
         admission = changed.get(server, signed.content)
         if server in revoked and admission.state is not objects.AdmissionState.EXPELLED:
-            changed[server] = servers.mark_expelled(admission)
+            changed[server] = state_membership.mark_expelled(admission)
         elif server == identity.server_id and not admission.accepts_key(own_key):
             changed[server] = msgspec.structs.replace(admission, key_digest=own_key, former="")
-    return servers.assign_serials(content, tuple(changed.values()))
+    return state_membership.assign_serials(content, tuple(changed.values()))
 
 
 def _signer(

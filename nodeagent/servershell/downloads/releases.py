@@ -24,7 +24,7 @@ from coordinator.hop.artifacts import artifact_cache, download
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import needs
 from coordinator.propagation.child import prepared_body
-from coordinator.propagation.protocol import messages as frames
+from coordinator.propagation.protocol import messages as protocol_messages
 from coordinator.support import redaction
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import server_needs
@@ -227,7 +227,8 @@ class ArtifactDownloader:
     def _is_switching(self) -> bool:
         planned = self._artifacts_by_role()
         return bool(
-            planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is frames.Level.READY}
+            planned.keys()
+            - {ack.role for ack in self._shell.role_acks if ack.level is protocol_messages.Level.READY}
         )
 
     def _is_cleanup_due(self, wanted: Mapping[str, Reference]) -> bool:
@@ -255,7 +256,9 @@ class ArtifactDownloader:
         ready: dict[str, tuple[str, ...]] = {
             ack.role: needs.running_artifacts(ack)
             for ack in self._shell.role_acks
-            if ack.artifacts and ack.level is frames.Level.READY and ack.code != role_contract.EARLIER_RUN
+            if ack.artifacts
+            and ack.level is protocol_messages.Level.READY
+            and ack.code != role_contract.EARLIER_RUN
         }
         retained = await anyio.to_thread.run_sync(
             self._update_artifact_history, ready, set[str](self._artifacts_by_role())

@@ -12,7 +12,7 @@ from coordinator.config import standby, topology
 from coordinator.hop import site_lines
 from coordinator.mic.artifacts import urgency
 from coordinator.mic.backup import memberships
-from coordinator.mic.request import rollout
+from coordinator.mic.request import rollout_history
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import starting
 from coordinator.mic.rollout.planning import policy_inputs, strategy
@@ -360,7 +360,7 @@ def recovered_rollout_shows_an_earlier_generation():
     def oldest(ctx, revision):
         return next((one for one in ctx.state.rollouts.values() if one.version.revision == revision), None)
 
-    replace(rollout, "_of_revision", oldest)
+    replace(rollout_history, "_of_revision", oldest)
 
 
 @bug(stored("restore_during_an_unconfirmed_change"))

@@ -4,12 +4,14 @@ import socket
 
 from bench.chain import counters, document
 from coordinator.config import expansion
-from coordinator.config.reading import document as reading
+from coordinator.config.reading import document as document_reading
 from coordinator.host import role_types
 
 
 def roles(tax):
-    result = reading.check([reading.Source("chain.json", document.text(5, tax).encode())], role_types.load())
+    result = document_reading.check(
+        [document_reading.Source("chain.json", document.text(5, tax).encode())], role_types.load()
+    )
     assert len(result.document.servers) == len(document.RUNNING) + 2 * document.SITE_SERVERS
     return expansion.expand(result.document).roles
 

@@ -13,7 +13,7 @@ import msgspec
 from click import testing
 
 from bench import commands, machine, measures
-from bench import saved as saving
+from bench import saved as bench_saved
 from bench.propagation import cpu_load, loop_delay, running_system
 from bench.propagation.report import growth_series, html_page, png_plots, results, svg_plots
 from coordinator import errors
@@ -117,7 +117,7 @@ def test_modes_and_transports_never_share_a_bar_of_the_chart():
 def test_documents_are_measured_by_what_is_done_to_them(monkeypatch) -> None:
     monkeypatch.setattr(cpu_load, "busy_s", lambda: time.process_time() + cpu_load._children_s())
     lines = run("documents", "--servers", "20", "--rounds", "1", "-o", "json").output.splitlines()
-    found = {one.figure: one for one in saving.of(lines, "documents").figures}
+    found = {one.figure: one for one in bench_saved.of(lines, "documents").figures}
     assert {"read_json_ms", "validate_ms", "difference_ms", "plan_ms"} <= set(found)
     assert {
         f"command_{name}_{figure}"

@@ -12,7 +12,7 @@ from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.client import api_client
 from coordinator.config import equivalence, model, reading, rollout_settings
-from coordinator.config import findings as faults
+from coordinator.config import findings as config_findings
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
 from coordinator.config.reading import application_sections, section_index
@@ -25,7 +25,7 @@ class ValidationOutput(msgspec.Struct, frozen=True):
     """The output of `validate -o json`."""
 
     valid: bool
-    findings: tuple[faults.Finding, ...]
+    findings: tuple[config_findings.Finding, ...]
 
 
 @click.command(

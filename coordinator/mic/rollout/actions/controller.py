@@ -8,8 +8,7 @@ from coordinator.config.migration import kinds
 from coordinator.host import logs
 from coordinator.mic.config import prepare_status, returning, reverts, revision_traces
 from coordinator.mic.migration import actions
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
 from coordinator.mic.rollout.planning import (
@@ -328,7 +327,9 @@ async def _apply_decision(
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)
             txn.operations.append(await reverts.record_operation(ctx, record, reason))
-            return await engine.revert(txn, record, reason, history.REVERTED if is_expired else engine.FAILED)
+            return await engine.revert(
+                txn, record, reason, rollout_history.REVERTED if is_expired else engine.FAILED
+            )
         case decide.Migrate(step):
             assert ctx.state.latest_rollout.documents is not None
             txn.caller = context.Caller(AUTHOR, "", base.Verb.APPLY, "")

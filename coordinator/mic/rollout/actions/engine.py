@@ -15,8 +15,7 @@ from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout.actions import transaction, undo_notes, undo_plans
 from coordinator.mic.rollout.planning import (
@@ -463,7 +462,7 @@ def supersede(
     if is_prepared and (successor is None or successor.digest != record.steps[0].digest):
         txn.record_outcome(record, ABORTED, is_replaced=True)
     elif record.activated and record.awaits_confirmation and successor is not None:
-        txn.record_outcome(record, history.REVERTED)
+        txn.record_outcome(record, rollout_history.REVERTED)
     if is_prepared:
         _withdraw(txn, record)
     elif txn.target.unconfirmed is not None:

@@ -9,8 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config.changes import diff
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.rollout.planning import owed_releases, windows
 from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import records, rollout_record
@@ -103,7 +102,7 @@ def superseded(
         }
         has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
         is_scheduled = not has_ended_badly and windows.only_waits_for_windows(view)
-        yield history.with_final_outcome(view, entry, is_scheduled=is_scheduled)
+        yield rollout_history.with_final_outcome(view, entry, is_scheduled=is_scheduled)
 
 
 def intermediate_revision(state: mic_state.State, record: rollout_record.Record) -> Iterator[records.Rollout]:

@@ -9,8 +9,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import rollout_settings
 from coordinator.mic.config import active_grants
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import owed_releases, strategy
@@ -205,7 +204,8 @@ async def _paused_rollout_record(
     """
     state, first = ctx.state, revision or _held_revision(ctx)
     base = names.Version(
-        state.version.generation, history.previous_revision(ctx, first) if first in state.records else 0
+        state.version.generation,
+        rollout_history.previous_revision(ctx, first) if first in state.records else 0,
     )
     step = rollout_record.Step(state.version, state.content.digest, cohorts.REST)
     return rollout_record.Record(

@@ -16,7 +16,7 @@ from coordinator.config import expansion, identities, release_labels
 from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.host import logs
 from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
-from coordinator.mic.members import prepare as store_members
+from coordinator.mic.members import prepare as members_prepare
 from coordinator.mic.request import change_events, context, idempotency, track_context, tracks
 from coordinator.mic.restarts import earlier_revisions, pending
 from coordinator.mic.rollout.actions import history_entries, state_writes
@@ -341,9 +341,9 @@ class Transaction:
                 )
             ),
         )
-        member_changes = await store_members.commit_operations(ctx, expanded)
+        member_changes = await members_prepare.commit_operations(ctx, expanded)
         self.operations += (*admissions.put_operations(tuple(assigned_admissions)), *pruned, *member_changes)
-        self._moves_store = store_members.must_step_down(member_changes)
+        self._moves_store = members_prepare.must_step_down(member_changes)
         self._removes_entry = self.caller is not None and _stops_entry_web_role(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace_id}: {record.message}".removesuffix(": ")
 

@@ -7,8 +7,7 @@ import msgspec
 
 from coordinator.apitypes import forecast
 from coordinator.config import applications as config_applications
-from coordinator.mic.request import context, release_names, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, release_names, rollout_history, tracks
 from coordinator.mic.state import records
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
@@ -116,7 +115,7 @@ def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]
     unfinished = itertools.takewhile(
         lambda one: (
             one.was_scheduled is False
-            and history.outcome(ctx, one.version.revision) == convergence.RolloutState.SUPERSEDED
+            and rollout_history.outcome(ctx, one.version.revision) == convergence.RolloutState.SUPERSEDED
         ),
         earlier,
     )
@@ -166,8 +165,10 @@ def revision_message(record: Record, reason: str) -> str:
 
 def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[int]:
     later = (number for number in ctx.state.records if revision < number <= ctx.state.version.revision)
-    active = (number for number in later if not history.was_never_active(ctx, number))
-    return sorted((one for one in active if not history.was_withdrawn_by_recovery(ctx, one)), reverse=True)
+    active = (number for number in later if not rollout_history.was_never_active(ctx, number))
+    return sorted(
+        (one for one in active if not rollout_history.was_withdrawn_by_recovery(ctx, one)), reverse=True
+    )
 
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:

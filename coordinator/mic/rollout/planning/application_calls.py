@@ -9,8 +9,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import applications, expansion, model, references
 from coordinator.mic.config import plan
-from coordinator.mic.request import context, health, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, health, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import membership
 from coordinator.mic.state import state as mic_state
@@ -177,9 +176,11 @@ async def may_lack_value(call: Call, side: Side) -> bool:
     running = version.revision if version else restart.changes[0] - 1 if restart else 0
     stored = sorted(ctx.state.records)
     before = next(
-        (one for one in stored[::-1] if one <= running and not history.was_never_active(ctx, one)), 0
+        (one for one in stored[::-1] if one <= running and not rollout_history.was_never_active(ctx, one)), 0
     )
-    after = next((one for one in stored if one > running and not history.was_never_active(ctx, one)), before)
+    after = next(
+        (one for one in stored if one > running and not rollout_history.was_never_active(ctx, one)), before
+    )
     return {await value_in_revision(call, one) for one in (before, after)} != {call.value}
 
 

@@ -12,8 +12,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, grants, references, secret_references, shared_secrets, topology
 from coordinator.mic.config import active_grants
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, platform_waits
 from coordinator.mic.state import state as mic_state
@@ -167,7 +166,9 @@ async def _runs_value(call: _Call, side: application_calls.Side) -> bool:
 
 
 def _is_canary(side: application_calls.Side) -> bool:
-    return side.running > side.ctx.state.version.revision or history.was_never_active(side.ctx, side.running)
+    return side.running > side.ctx.state.version.revision or rollout_history.was_never_active(
+        side.ctx, side.running
+    )
 
 
 async def servers_following_secret(

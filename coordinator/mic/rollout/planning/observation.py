@@ -11,7 +11,7 @@ from coordinator.config.changes import diff
 from coordinator.config.migration import admin_endpoints, kinds, steps
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
-from coordinator.mic.migration import admin_endpoints as admin_access
+from coordinator.mic.migration import admin_endpoints as migration_admin_endpoints
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, server_lists
@@ -219,7 +219,7 @@ class Observer:
         view = ctx.convergence
         if migration is None or documents is None:
             return steps.Done()
-        access, index = ctx.component(admin_access.EndpointUsage), view.index
+        access, index = ctx.component(migration_admin_endpoints.EndpointUsage), view.index
         is_followed = admin_endpoints.waits_for_clients(ctx.rollout_progress.waiting.gates)
         situation = (
             migration,

@@ -13,8 +13,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.mic.config import section_history
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, guards, owed_releases
 from coordinator.mic.rollout.tracks import scopes
@@ -104,7 +103,7 @@ async def _newest_foreign_revisions(
     running = {server: pending.running_revision(ctx, server) for server in servers}
     revision = ctx.state.version.revision
     while running := {server: runs for server, runs in running.items() if runs < revision}:
-        if not (parent := history.previous_revision(ctx, revision)):
+        if not (parent := rollout_history.previous_revision(ctx, revision)):
             return result | dict.fromkeys(running, 0)
         changed = await _servers_with_foreign_change(ctx, revision)
         for server in [one for one in running if ctx.convergence.targets[one].name in changed]:

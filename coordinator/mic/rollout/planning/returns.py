@@ -12,8 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending, urgent_fixes
 from coordinator.mic.rollout.planning import application_calls, restart_queue
 from coordinator.mic.rollout.tracks import scopes
@@ -141,7 +140,9 @@ async def _servers_of_withdrawn_values(
     """Return the servers for which a revision after `runs` has set a value that `document` replaces."""
     result: set[names.ServerName] = set()
     for revision in [one for one in ctx.state.records if runs < one <= ctx.state.version.revision]:
-        if not history.was_never_active(ctx, revision) and (scope := await scopes.of_revision(ctx, revision)):
+        if not rollout_history.was_never_active(ctx, revision) and (
+            scope := await scopes.of_revision(ctx, revision)
+        ):
             result.update(scope.servers_losing_values(ctx.state.expanded, document))
     return result
 

@@ -9,8 +9,7 @@ from collections.abc import Collection, Mapping
 from coordinator import names
 from coordinator.config import applications, expansion, topology
 from coordinator.mic.config import plan
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import objects, restarts
@@ -38,7 +37,7 @@ async def undone_conditions(
         if conditions is None or not conditions.period or first not in ctx.state.records:
             continue
         if first not in documents:
-            documents[first] = await _expanded_revision(ctx, history.previous_revision(ctx, first))
+            documents[first] = await _expanded_revision(ctx, rollout_history.previous_revision(ctx, first))
         before = documents[first]
         if before and own_nodes(ctx, before, server) == own_nodes(ctx, ctx.state.expanded, server):
             result[server] = conditions
@@ -58,7 +57,7 @@ async def idle_canaries(ctx: context.RequestContext) -> dict[names.ServerId, int
         runs, awaited = pending.running_revision(ctx, server), first.get(target.name, 0)
         if not (awaited in ctx.state.records and awaited < runs and pending.was_only_staged(ctx.state, runs)):
             continue
-        origin = history.previous_revision(ctx, awaited)
+        origin = rollout_history.previous_revision(ctx, awaited)
         for revision in {origin, runs} - documents.keys():
             documents[revision] = await _expanded_revision(ctx, revision)
         old, new = documents[origin], documents[runs]

@@ -15,8 +15,7 @@ from coordinator.config import expansion, maintenance_windows, model, rollout_se
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import document_source, kept_source, plan
-from coordinator.mic.request import context, health, release_names, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, health, release_names, rollout_history, tracks
 from coordinator.mic.restarts import handovers, pending, projection, turn_taking, urgent_fixes
 from coordinator.mic.rollout.actions import engine, transaction
 from coordinator.mic.rollout.planning import conditions, withdrawn_changes
@@ -294,7 +293,7 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     ]:
         return same[0]
     before = (
-        history.previous_revision(ctx, owed.changes[0])
+        rollout_history.previous_revision(ctx, owed.changes[0])
         if owed is not None and owed.changes[0] in records
         else 0
     )

@@ -7,8 +7,7 @@ from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
-from coordinator.mic.request import context, health, long_poll, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, health, long_poll, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import guards, observation, selection
 from coordinator.mic.rollout.reports import release_views
@@ -74,7 +73,7 @@ def _from_history(ctx: context.RequestContext) -> Record:
             "no revision is active", hint="run `tiercast status` to see the state of the system"
         )
     version = names.Version(revision.generation, revision.revision)
-    parent = names.Version(revision.generation, history.previous_revision(ctx, revision.revision))
+    parent = names.Version(revision.generation, rollout_history.previous_revision(ctx, revision.revision))
     step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.convergence.targets))
     return Record(
         id=state.rollout if is_active else f"r{revision.revision}",
@@ -107,7 +106,7 @@ def _completed_outcome(ctx: context.RequestContext, record: Record) -> str:
     """
     if record.state is not State.DONE or not ctx.state.last_change <= record.version <= ctx.state.version:
         return ""
-    return history.outcome(ctx, ctx.state.last_change.revision)
+    return rollout_history.outcome(ctx, ctx.state.last_change.revision)
 
 
 def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
@@ -282,8 +281,10 @@ async def poll_revision(
     ctx: context.RequestContext, caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
     """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
-    entry = history.find(ctx, request.rollout)
-    if request.rollout != history.ACTIVE:  # the releases of other applications neither delay nor supersede it
+    entry = rollout_history.find(ctx, request.rollout)
+    if (
+        request.rollout != rollout_history.ACTIVE
+    ):  # the releases of other applications neither delay nor supersede it
         ctx = tracks.context_for_history_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)

@@ -7,8 +7,7 @@ from coordinator.config.changes import diff
 from coordinator.config.reading import section_index, site_variables
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.migration import merging
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, request
@@ -34,7 +33,7 @@ async def find_edits(active: _Texts, staged: _Texts, requested: _Texts) -> site_
 
 async def is_pin_revision(ctx: context.RequestContext, revision: int) -> bool:
     """Return whether a stored revision differs from the one before it only by a pin."""
-    before = await kept_source.files_of_revision(ctx, history.previous_revision(ctx, revision))
+    before = await kept_source.files_of_revision(ctx, rollout_history.previous_revision(ctx, revision))
     return bool(await find_edits(before, before, await kept_source.files_of_revision(ctx, revision)))
 
 

@@ -17,8 +17,7 @@ from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins, section_history
 from coordinator.mic.migration import merging
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, grant_edits, lost_source, pins, request, scopes
 from coordinator.mic.state import records
@@ -209,7 +208,7 @@ async def _divide(
         await _check_no_edit_is_dropped(ctx, change, new, active)
         return await _parts_for_unchanged_request(ctx, caller, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
-    restored = 0 if restored and history.was_never_active(ctx, restored) else restored
+    restored = 0 if restored and rollout_history.was_never_active(ctx, restored) else restored
     whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
     if whole.refusals:
         return _system_wide_parts(ctx, change, requested, active)

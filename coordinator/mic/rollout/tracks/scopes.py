@@ -11,8 +11,7 @@ from coordinator import names
 from coordinator.config import active_references, expansion, model, references, release_labels
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import plan
-from coordinator.mic.request import context, tracks
-from coordinator.mic.request import rollout as history
+from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.state import state as mic_state
 
 _Value = tuple[str, str, int]
@@ -231,7 +230,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | Non
     if revision not in state.records:
         return None
     if (scope := known.get(key := _key(state, revision))) is None:
-        before = await ctx.document(history.previous_revision(ctx, revision))
+        before = await ctx.document(rollout_history.previous_revision(ctx, revision))
         after = None if before is None else await ctx.document(revision)
         if before is None or after is None:
             return None
@@ -254,5 +253,7 @@ async def _documents(ctx: context.RequestContext, revision: int) -> Sequence[mod
         one.template in active.templates for one in known.difference.roles if one.template
     ):
         return (active,)
-    found = [await ctx.document(number) for number in (history.previous_revision(ctx, revision), revision)]
+    found = [
+        await ctx.document(number) for number in (rollout_history.previous_revision(ctx, revision), revision)
+    ]
     return (*filter(None, found), active)

@@ -10,7 +10,7 @@ from coordinator import names
 from coordinator.apitypes import base
 from coordinator.config import model
 from tests.support import fake_mic, fake_mic_migration, terminal
-from tests.unit.coordinator.config import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
 
 Verb = base.Verb
 REFUSED = base.Problem("refused", "refused by D3: the address of n1 would change", "wait")
@@ -160,11 +160,17 @@ def test_the_waiting_command_uses_the_new_admin_endpoint_and_saves_its_address(
 
 def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     """With what is supposed; a change that no steps make keeps its refusal alone."""
-    old = world.base()
+    old = dynamic_rules.base()
     documents = {
         "old": old,
-        "new": world.base(world.both(world.other_address, world.move("mic1", "central.c1", "central.c2"))),
-        "never": world.base(world.both(world.other_address, world.other_master_domain)),
+        "new": dynamic_rules.base(
+            dynamic_rules.both(
+                dynamic_rules.other_address, dynamic_rules.move("mic1", "central.c1", "central.c2")
+            )
+        ),
+        "never": dynamic_rules.base(
+            dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.other_master_domain)
+        ),
     }
     for name, document in documents.items():
         pathlib.Path(f"{name}.json").write_bytes(model.canonical(document))

@@ -8,16 +8,16 @@ from coordinator import names
 from coordinator.config import model, validation
 from coordinator.config.migration import kinds, mic, steps
 from tests.support import builders
-from tests.unit.coordinator.config import test_config_dynamic_rules as world
-from tests.unit.coordinator.config import test_migration_steps as common
+from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tests.unit.coordinator.config import test_migration_steps as migration_steps
 
 C1 = names.ServerName("c1")
 
 
 def other_master(plain: Any) -> None:
     """The master site is north, with everything that only a master site has."""
-    world.other_master(plain)
-    world.move("dc1", "central.c1", "north.n1")(plain)
+    dynamic_rules.other_master(plain)
+    dynamic_rules.move("dc1", "central.c1", "north.n1")(plain)
     plain["roles"]["ws1"].setdefault("params", {})["admin"] = True
     sites = plain["sites"]
     sites["central"]["domains"], sites["north"]["domains"] = (
@@ -27,21 +27,21 @@ def other_master(plain: Any) -> None:
 
 
 CHANGES = {
-    "another server": world.move("mic1", "central.c1", "central.c2"),
-    "three members": world.another_mic,
+    "another server": dynamic_rules.move("mic1", "central.c1", "central.c2"),
+    "three members": dynamic_rules.another_mic,
     "another site": other_master,
-    "another server and an address": world.both(
-        world.move("mic1", "central.c1", "central.c2"), world.other_address
+    "another server and an address": dynamic_rules.both(
+        dynamic_rules.move("mic1", "central.c1", "central.c2"), dynamic_rules.other_address
     ),
-    "another server and a site's name": world.both(
-        world.move("mic1", "central.c1", "central.c2"), world.renamed_site
+    "another server and a site's name": dynamic_rules.both(
+        dynamic_rules.move("mic1", "central.c1", "central.c2"), dynamic_rules.renamed_site
     ),
 }
 
 
 def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.ObservedState:
     servers = frozenset(names.ServerName(one.partition("=")[0]) for one in members.split(","))
-    return common.seen(*documents, members=servers, facts={mic.FACT: members})
+    return migration_steps.seen(*documents, members=servers, facts={mic.FACT: members})
 
 
 def plan_migration(
@@ -51,10 +51,10 @@ def plan_migration(
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_the_store_is_copied_before_a_document_places_mic_anywhere_else(change: world.Change) -> None:
-    goal = world.base(change)
+def test_the_store_is_copied_before_a_document_places_mic_anywhere_else(change: dynamic_rules.Change) -> None:
+    goal = dynamic_rules.base(change)
     assert [item for item in validation.validate(goal, builders.CATALOGUE) if item.severity == "error"] == []
-    made = plan_migration(world.base(), goal)
+    made = plan_migration(dynamic_rules.base(), goal)
     assert not made.refusals, made.refusals
     assert made.steps[-1].document == goal
     copied = next(index for index, step in enumerate(made.steps) if step.action is not None)
@@ -68,8 +68,10 @@ def test_no_step_only_sorts_the_roles_of_a_server(first: str) -> None:
     def sorted_so(plain: Any) -> None:
         plain["structure"]["central"]["c1"].sort(key=lambda role: role != first)
 
-    active = world.base(sorted_so)
-    made = plan_migration(active, world.base(world.both(sorted_so, CHANGES["another server"])))
+    active = dynamic_rules.base(sorted_so)
+    made = plan_migration(
+        active, dynamic_rules.base(dynamic_rules.both(sorted_so, CHANGES["another server"]))
+    )
     assert [bool(step.action) for step in made.steps] == [True, False]
 
 
@@ -80,23 +82,24 @@ def common_places(document: model.Document) -> list[Any]:
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: world.Change) -> None:
-    goal = world.base(change)
-    for step in plan_migration(world.base(), goal).steps[:-1]:
+def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: dynamic_rules.Change) -> None:
+    goal = dynamic_rules.base(change)
+    for step in plan_migration(dynamic_rules.base(), goal).steps[:-1]:
         rest = plan_migration(step.document, goal)
         assert not rest.refusals, rest.refusals
         assert rest.steps[-1].document == goal
     members = mic.format_members(mic.member_addresses(steps.expansion.expand(goal)))
-    back = plan_migration(goal, world.base(), members)
+    back = plan_migration(goal, dynamic_rules.base(), members)
     assert not back.refusals, back.refusals
-    assert back.steps[-1].document == world.base()
+    assert back.steps[-1].document == dynamic_rules.base()
 
 
 def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
-    active = world.base(world.another_mic)
-    goal = world.base(
-        world.both(
-            world.another_mic, lambda plain: plain["servers"]["c2"]["interfaces"].update(lan="10.1.0.99")
+    active = dynamic_rules.base(dynamic_rules.another_mic)
+    goal = dynamic_rules.base(
+        dynamic_rules.both(
+            dynamic_rules.another_mic,
+            lambda plain: plain["servers"]["c2"]["interfaces"].update(lan="10.1.0.99"),
         )
     )
     members = "c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13"
@@ -110,12 +113,12 @@ def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
 
 
 def test_no_override_leaves_mic_without_the_store() -> None:
-    override = {"author": "ada", "reason": "in a hurry", "expires": world.TODAY.isoformat()}
+    override = {"author": "ada", "reason": "in a hurry", "expires": dynamic_rules.TODAY.isoformat()}
 
     def overridden(plain: Any) -> None:
-        world.move("mic1", "central.c1", "central.c2")(plain)
+        dynamic_rules.move("mic1", "central.c1", "central.c2")(plain)
         plain["overrides"] = {"D1": override, "D2": override}
 
-    made = world.plan(overridden, members=frozenset({C1}))
+    made = dynamic_rules.plan(overridden, members=frozenset({C1}))
     assert [refusal.rule for refusal in made.refusals] == ["D1"]
     assert "an override does not allow this" in made.refusals[0].message

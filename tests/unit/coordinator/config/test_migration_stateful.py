@@ -11,7 +11,7 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, stateful, steps
 from coordinator.host import role_types
 from tests.support import builders
-from tests.unit.coordinator.config import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
 
 N1, N2 = names.ServerName("n1"), names.ServerName("n2")
 PARAMS: dict[str, Any] = {
@@ -42,7 +42,7 @@ def seen(*documents: model.Document, facts: dict[str, str] | None = None) -> kin
     live = [
         transition.DocumentInUse(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)
     ]
-    return kinds.ObservedState(role_types.load(), tuple(live), today=world.TODAY, facts=facts or {})
+    return kinds.ObservedState(role_types.load(), tuple(live), today=dynamic_rules.TODAY, facts=facts or {})
 
 
 def places(made: model.Document) -> tuple[str | None, str | None]:
@@ -175,7 +175,9 @@ def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_th
 def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
     before: dict[str, str], after: dict[str, str], named: tuple[str, ...]
 ) -> None:
-    plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=world.TODAY)
+    plan = transition.plan(
+        seen(group(**before)).live, group(**after), role_types.load(), today=dynamic_rules.TODAY
+    )
     warnings = [one.message for one in plan.warnings if one.rule == "D15"]
     assert len(warnings) == bool(named)
     assert all(name in warnings[0] for name in named)
@@ -221,7 +223,7 @@ def test_without_a_standby_the_refusal_names_the_parameters_that_it_lacks() -> N
         )
     ]
     target = document("n2", standby=None, synced=None, promote=None, stateful=True)
-    (refusal,) = transition.plan(live, target, role_types.load(), today=world.TODAY).refusals
+    (refusal,) = transition.plan(live, target, role_types.load(), today=dynamic_rules.TODAY).refusals
     assert refusal.rule == "D4"
     assert "`standby`, `synced` and `promote`" in refusal.steps[0]
 

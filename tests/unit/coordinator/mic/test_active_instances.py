@@ -8,8 +8,7 @@ import pytest
 
 from coordinator import effects, errors, names
 from coordinator.host import procfs, settings
-from coordinator.propagation.protocol import activity as protocol
-from coordinator.propagation.protocol import orders
+from coordinator.propagation.protocol import activity, orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
@@ -46,9 +45,9 @@ def carry_out_decision(
     mode: str = "",
     contact_s: float = 0.0,
     lease_s: float = 0.0,
-) -> protocol.InstanceReport:
-    decision = protocol.ModeDecision(REDIS, mode, "10.2.0.12", lease_s)
-    decisions = protocol.Decisions(ID, 1, orders.CommandSequenceNumber(), contact_s, (decision,))
+) -> activity.InstanceReport:
+    decision = activity.ModeDecision(REDIS, mode, "10.2.0.12", lease_s)
+    decisions = activity.Decisions(ID, 1, orders.CommandSequenceNumber(), contact_s, (decision,))
     (answer,) = active_roles.apply_legacy_decisions(
         settings.ServerDirectoryLayout(nodes.parent), workers, decisions
     ).roles
@@ -56,7 +55,7 @@ def carry_out_decision(
 
 
 def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nodes: pathlib.Path) -> None:
-    assert carry_out_decision(nodes, WORKER, mode="standby").mode == protocol.UNKNOWN, (
+    assert carry_out_decision(nodes, WORKER, mode="standby").mode == activity.UNKNOWN, (
         "it runs, and has said nothing"
     )
     assert active_state.read_grant(nodes / NODE, REDIS) == ModeGrant(
@@ -68,7 +67,7 @@ def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nod
         assert carry_out_decision(nodes, WORKER).mode == word
     gone = effects.ProcessId(own.pid, own.start_ticks + 1, own.boot_id)
     active_state.write_state(nodes / NODE, REDIS, State(Mode.STOPPED, gone))
-    assert carry_out_decision(nodes, WORKER).mode == protocol.UNKNOWN, "another process wrote that"
+    assert carry_out_decision(nodes, WORKER).mode == activity.UNKNOWN, "another process wrote that"
 
 
 def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) -> None:
@@ -76,10 +75,10 @@ def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) ->
         names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False
     )
     leaving = active_roles.WorkerSummary(NODE, (), stopped=False)
-    assert carry_out_decision(nodes).mode == protocol.STOPPED
-    assert carry_out_decision(nodes, other).mode == protocol.STOPPED
-    assert carry_out_decision(nodes, other, leaving).mode == protocol.UNKNOWN
-    assert carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True)).mode == protocol.STOPPED
+    assert carry_out_decision(nodes).mode == activity.STOPPED
+    assert carry_out_decision(nodes, other).mode == activity.STOPPED
+    assert carry_out_decision(nodes, other, leaving).mode == activity.UNKNOWN
+    assert carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True)).mode == activity.STOPPED
 
 
 def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pathlib.Path) -> None:
@@ -99,7 +98,7 @@ def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathl
     (nodes / NODE).write_text("in the way", encoding="utf-8")
     assert (
         carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True), mode="stopped").mode
-        == protocol.UNKNOWN
+        == activity.UNKNOWN
     )
 
 
@@ -127,19 +126,19 @@ def test_a_damaged_decision_stops_the_program(nodes: pathlib.Path) -> None:
 def test_decisions_count_once_in_order_for_one_run_of_one_server() -> None:
     class Keyring:
         def verify(self, raw: bytes, kind: str) -> bytes:
-            assert kind == protocol.KIND
+            assert kind == activity.KIND
             return raw
 
     keyring: Any = Keyring()
 
     def raw(count: int, boot: int = 7) -> bytes:
         number = orders.CommandSequenceNumber(1, 1, count)
-        return msgspec.msgpack.encode(protocol.Decisions(ID, boot, number, 0.0, ()))
+        return msgspec.msgpack.encode(activity.Decisions(ID, boot, number, 0.0, ()))
 
     taken = orders.OrderVerifier(ID)
-    assert taken.accept(raw(2), protocol.KIND, protocol.Decisions, keyring, 7).number.count == 2
+    assert taken.accept(raw(2), activity.KIND, activity.Decisions, keyring, 7).number.count == 2
     for late in (raw(2), raw(1), raw(3, boot=6)):
         with pytest.raises(errors.ConflictError):
-            taken.accept(late, protocol.KIND, protocol.Decisions, keyring, 7)
+            taken.accept(late, activity.KIND, activity.Decisions, keyring, 7)
     with pytest.raises(errors.SignatureError):
-        taken.accept(b"\xc1", protocol.KIND, protocol.Decisions, keyring, 7)
+        taken.accept(b"\xc1", activity.KIND, activity.Decisions, keyring, 7)

@@ -11,8 +11,7 @@ import pytest
 from coordinator import limits
 from coordinator.apitypes import base
 from coordinator.config import expansion
-from coordinator.mic.request import rollout as history
-from coordinator.mic.request import tracks
+from coordinator.mic.request import rollout_history, tracks
 from coordinator.mic.restarts import server_lists, urgent_fixes
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import application_calls, shared_holds, windows
@@ -98,7 +97,7 @@ async def test_only_the_neighbours_of_a_pruned_revision_are_looked_up_in_the_his
     ctx, south = teams.ctx, teams.servers["south-a"]
     records = {key: one for key, one in ctx.state.records.items() if key != south.runs["shop"].revision}
     ctx.state = msgspec.structs.replace(ctx.state, records=records)
-    monkeypatch.setattr(history, "was_never_active", lambda _ctx, revision: lookups.append(revision))
+    monkeypatch.setattr(rollout_history, "was_never_active", lambda _ctx, revision: lookups.append(revision))
     call = next(one for one in application_calls.in_state(ctx, ctx.state) if one.callee.server == south.id)
     assert await application_calls.may_lack_value(call, call.callee)
     assert len(lookups) == 2

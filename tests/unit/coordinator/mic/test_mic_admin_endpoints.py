@@ -11,7 +11,7 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, migration
 from coordinator.config import document_pair, model
-from coordinator.config.migration import admin_endpoints as endpoint_rules
+from coordinator.config.migration import admin_endpoints as config_admin_endpoints
 from coordinator.mic import service
 from coordinator.mic.migration import admin_endpoints
 from coordinator.propagation.protocol import events, messages, objects
@@ -186,7 +186,7 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     if follows:
         admin_endpoints.record_client_poll(served.ctx)
     else:
-        world.clock.now += endpoint_rules.LEARN_S
+        world.clock.now += config_admin_endpoints.LEARN_S
     await mic_world.reconcile(served)
     assert served.ctx.state.document == wanted
 

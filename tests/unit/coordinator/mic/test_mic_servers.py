@@ -10,8 +10,7 @@ from coordinator.apitypes import people as apitypes_people
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, startup
-from coordinator.mic.request import context, permissions
-from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.request import context, permissions, rollout_history
 from coordinator.mic.state import high_water_mark, keys, records
 from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import events, messages, objects
@@ -163,12 +162,12 @@ def test_where_the_store_has_no_room_what_was_seen_is_tried_again_now_and_then()
             world.store.before = full
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            await mic_world.until(lambda: request_rollout.is_finish_unrecorded(served.ctx) and tries)
+            await mic_world.until(lambda: rollout_history.is_finish_unrecorded(served.ctx) and tries)
             for _ in range(1000):
                 await anyio.lowlevel.checkpoint()
             assert len(tries) <= 2
             world.store.before = lambda _txn: None
-            await mic_world.until(lambda: not request_rollout.is_finish_unrecorded(served.ctx))
+            await mic_world.until(lambda: not rollout_history.is_finish_unrecorded(served.ctx))
 
     anyio.run(main)
 
@@ -344,7 +343,7 @@ def test_a_rollout_that_was_reached_stays_so_after_a_restart_of_mic_and_in_the_h
             assert view["state"] == "reached"
         reached = served.ctx.state.version.revision
         await world.apply(served, builders.modify(lambda plain: plain["roles"]["web1"].update(order=7)))
-        assert request_rollout.outcome(served.ctx, reached) == "reached"
+        assert rollout_history.outcome(served.ctx, reached) == "reached"
 
     anyio.run(main)
 

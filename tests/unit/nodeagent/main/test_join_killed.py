@@ -12,8 +12,7 @@ from coordinator.host import disk, settings
 from coordinator.propagation.protocol import join_messages, objects
 from coordinator.runtime.server_commands import key_backup
 from coordinator.trust import authority, certificates, join_lines, passphrases, signing
-from nodeagent.main import join_client
-from nodeagent.main import join_server as mechanics
+from nodeagent.main import join_client, join_server
 from tests.support import mic_world
 
 WALL = 1_700_000_000.0
@@ -21,7 +20,7 @@ CLUSTER = names.ClusterId("acme")
 PLACE = join_client.ServerAddress("10.0.0.1", 7401)
 LINE = join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64)
 PASSPHRASE = "correct horse battery staple"
-WANTED = mechanics.JoinOptions(LINE, (PLACE,), 0.0)
+WANTED = join_server.JoinOptions(LINE, (PLACE,), 0.0)
 
 
 class KilledError(BaseException):
@@ -62,7 +61,7 @@ class Mic:
         self.keys: dict[str, names.ServerId] = {}
 
     def granted(
-        self, _wanted: mechanics.JoinOptions, key_pem: bytes, _means: mechanics.Dependencies
+        self, _wanted: join_server.JoinOptions, key_pem: bytes, _means: join_server.Dependencies
     ) -> tuple[join_client.ServerAddress, names.ClusterId, join_messages.Grant]:
         key = certificates.key_digest(certificates.private_key(key_pem).public_key())
         if self.keys and key not in self.keys:
@@ -80,8 +79,10 @@ class Mic:
         return PLACE, CLUSTER, grant
 
 
-def means() -> mechanics.Dependencies:
-    return mechanics.Dependencies(mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None)
+def means() -> join_server.Dependencies:
+    return join_server.Dependencies(
+        mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None
+    )
 
 
 @pytest.fixture
@@ -93,28 +94,28 @@ def test_a_join_killed_at_any_write_can_be_repeated_and_gives_the_same_server(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, killing: Killing
 ) -> None:
     first = Mic()
-    monkeypatch.setattr(mechanics, "_obtain_grant", first.granted)
-    mechanics.join(settings.ServerDirectoryLayout(tmp_path / "whole"), WANTED, means())
+    monkeypatch.setattr(join_server, "_obtain_grant", first.granted)
+    join_server.join(settings.ServerDirectoryLayout(tmp_path / "whole"), WANTED, means())
     points = killing.points
     assert points >= 14
     for until in range(1, points + 1):
         mic, layout = Mic(), settings.ServerDirectoryLayout(tmp_path / str(until))
-        monkeypatch.setattr(mechanics, "_obtain_grant", mic.granted)
+        monkeypatch.setattr(join_server, "_obtain_grant", mic.granted)
         killing.at(until)
         with pytest.raises(KilledError):
-            mechanics.join(layout, WANTED, means())
+            join_server.join(layout, WANTED, means())
         killing.at(0)
-        joined = mechanics.join(layout, WANTED, means())
+        joined = join_server.join(layout, WANTED, means())
         assert (joined.server_id, joined.name) == ("id-n1", "n1"), until
         assert len(mic.keys) <= 1, until
         root = disk.DirectoryDisk(layout.root)
         identity = authority.Identity.load(root)
         assert identity.key_digest in mic.keys
         signing.Keyring.from_trusted_bundle(root.read(authority.TRUST_FILE) or b"", CLUSTER)
-        for name in (authority.ADMISSION_FILE, authority.JOINED_FILE, mechanics.LINE_FILE):
+        for name in (authority.ADMISSION_FILE, authority.JOINED_FILE, join_server.LINE_FILE):
             assert root.read(name), (until, name)
-        assert root.read(mechanics.KEY_FILE) is None
-        assert mechanics.join(layout, WANTED, means()).again
+        assert root.read(join_server.KEY_FILE) is None
+        assert join_server.join(layout, WANTED, means()).again
 
 
 def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(

@@ -17,8 +17,7 @@ from coordinator.host import disk, settings
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.trust import authority, join_lines
-from nodeagent.main import control_client, leave_system, run_server
-from nodeagent.main import join_server as mechanics
+from nodeagent.main import control_client, join_server, leave_system, run_server
 
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")
@@ -205,6 +204,6 @@ def test_one_that_has_left_is_not_run_again_and_no_other_joins_before_it_is_gone
         run_server.run(machine.layout, None, "info")
     assert "server leave" in raised.value.hint
     with pytest.raises(errors.InUseError, match="has left"):
-        mechanics._earlier_result(machine.layout, join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64))
+        join_server._earlier_result(machine.layout, join_lines.JoinToken("0" * 64, "1" * 16, "2" * 64))
     machine.leave()
     assert machine.is_gone()

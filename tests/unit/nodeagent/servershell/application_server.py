@@ -9,7 +9,7 @@ from coordinator.config import model
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.protocol import by_application, messages, objects, restarts
-from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.transfer import encoding
 from nodeagent.basedrole import acks, follower
 from nodeagent.servershell import core, events
@@ -116,13 +116,13 @@ class Server:
         for _ in range(seconds):
             self.now += 1.0
             for link, (worker, _process) in list(self.workers.items()):
-                self._from_worker(link, worker.handle(hop.Tick(), self.now))
-            self.feed(hop.Tick())
+                self._from_worker(link, worker.handle(protocol_events.Tick(), self.now))
+            self.feed(protocol_events.Tick())
 
     def ask_locally(self, operation):
         link = names.LinkId(next(self._numbers))
         cluster.come(self.shell, link, "process 1", self.made.hello(cluster.KINDS.LOCAL, ""), self.now)
-        self.feed(hop.FrameReceived(link, messages.Ask(1, operation.name, "", True, b"")))
+        self.feed(protocol_events.FrameReceived(link, messages.Ask(1, operation.name, "", True, b"")))
         self.wait()
 
     def feed(self, event):
@@ -133,10 +133,10 @@ class Server:
             self.acks.append(ack)
         for output in outputs:
             match output:
-                case hop.Store():
+                case protocol_events.Store():
                     self.bodies = {key: body for key, body in self.bodies.items() if key in output.keep}
                     self.bodies.update([output.body] if output.body else [])
-                    self.feed(hop.StoreResult(output.ticket))
+                    self.feed(protocol_events.StoreResult(output.ticket))
                     self._stored = self.shell.content
                 case events.SaveRunningRevision(kept):
                     self.kept = msgspec.msgpack.decode(msgspec.msgpack.encode(kept), type=type(kept))
@@ -146,10 +146,13 @@ class Server:
                     self._spawn(name)
                 case events.SignalNode(name) if name.partition("@")[0] not in self.slow_to_stop:
                     self.exit(name.partition("@")[0])
-                case hop.Send(links, frame):
+                case protocol_events.Send(links, frame):
                     for link in (link for link in links if link in self.workers):
                         self._from_worker(
-                            link, self.workers[link][0].handle(hop.FrameReceived(link, frame), self.now)
+                            link,
+                            self.workers[link][0].handle(
+                                protocol_events.FrameReceived(link, frame), self.now
+                            ),
                         )
 
     def _spawn(self, name):
@@ -161,22 +164,24 @@ class Server:
         )
         self.workers[link] = worker, process
         self.feed(events.NodeStarted(name, process))
-        self.feed(hop.ChildConnected(link, names.ServerId(f"process {link}")))
+        self.feed(protocol_events.ChildConnected(link, names.ServerId(f"process {link}")))
         worker.begin(self.now)
-        self._from_worker(link, worker.handle(hop.Opened(1, link, names.ServerId("process 1")), self.now))
+        self._from_worker(
+            link, worker.handle(protocol_events.Opened(1, link, names.ServerId("process 1")), self.now)
+        )
 
     def exit(self, program):
         for link, (worker, process) in list(self.workers.items()):
             if worker.identity.node.startswith(program):
                 del self.workers[link]
                 self.history[program].append(None)
-                self.feed(hop.Disconnected(link, "closed"))
+                self.feed(protocol_events.Disconnected(link, "closed"))
                 self.feed(events.NodeExited(worker.identity.node, effects.Exit(process, None)))
 
     def _from_worker(self, link, outputs):
         for output in outputs:
-            if isinstance(output, hop.Send):
-                self.feed(hop.FrameReceived(link, output.frame))
+            if isinstance(output, protocol_events.Send):
+                self.feed(protocol_events.FrameReceived(link, output.frame))
             elif isinstance(output, follower.Configure):
                 for role in output.roles:
                     if self.history[role.name][-1:] != [version := role.params["command"][1]]:

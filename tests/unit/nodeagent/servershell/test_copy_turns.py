@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from coordinator.config import model
-from coordinator.propagation.protocol import events as hop
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import events, messages, objects
 from nodeagent.basedrole import acks, follower
 from tests.unit.nodeagent.servershell import application_server
 
@@ -45,8 +44,8 @@ class Server(application_server.Server):
 
     def _from_worker(self, link, outputs):
         for output in outputs:
-            if isinstance(output, hop.Send):
-                self.feed(hop.FrameReceived(link, output.frame))
+            if isinstance(output, events.Send):
+                self.feed(events.FrameReceived(link, output.frame))
             elif isinstance(output, follower.Configure):
                 (role,) = output.roles
                 version, earlier = role.params["command"][1], self.configured[role.name]

@@ -14,13 +14,13 @@ from coordinator.propagation.protocol import messages
 from coordinator.support import service_messages
 from nodeagent.basedrole import events
 from nodeagent.servershell.services import own_services, site_services
-from tests.unit.nodeagent.basedrole import test_artifact_gate as worker_tests
+from tests.unit.nodeagent.basedrole import test_artifact_gate as artifact_gate
 from tests.unit.nodeagent.servershell import application_server
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
 READY_SHOP = msgspec.structs.replace(SHOP, state="ready")
 PEER = site_services.Peer("north", ("10.2.0.12",), (SHOP,))
-OLD, NEW = (msgspec.structs.replace(worker_tests.OLD, params={"port": port}) for port in (8000, 8001))
+OLD, NEW = (msgspec.structs.replace(artifact_gate.OLD, params={"port": port}) for port in (8000, 8001))
 
 
 def listed_with(ack):
@@ -35,9 +35,9 @@ def listed_with(ack):
 
 
 def started_worker(health, code):
-    worker = worker_tests.Worker()
+    worker = artifact_gate.Worker()
     report = events.HealthReported("shop", role.Report(health, code))
-    worker.feed(worker_tests.configured(1, OLD), events.RoleStarted("shop"), report)
+    worker.feed(artifact_gate.configured(1, OLD), events.RoleStarted("shop"), report)
     return worker
 
 
@@ -49,7 +49,7 @@ HEALTHY_STATES = [("", "ready"), (role.DRIFT, "ready"), (role.STANDBY, "standby"
 def test_a_healthy_program_is_listed_as_it_runs_until_its_new_parameters_are_in_use(code, state, awaits):
     worker = started_worker(role.Health.HEALTHY, code)
     assert listed_with(worker.ack) == (state, 8000)
-    worker.feed(worker_tests.configured(2, NEW, awaits=awaits))
+    worker.feed(artifact_gate.configured(2, NEW, awaits=awaits))
     assert listed_with(worker.ack) == (state, 8000)
 
 

@@ -5,7 +5,7 @@ import pytest
 from coordinator.config import equivalence, model, reading, second_schema
 from coordinator.config.compiler import placeholders, upgrade
 from coordinator.config.reading import explanation
-from nodeagent.roles import placeholders as of_the_server
+from nodeagent.roles import placeholders as server_placeholders
 from tests.support.source_documents import (
     CATALOGUE,
     TEXT,
@@ -112,7 +112,7 @@ def test_a_reference_to_the_same_role_of_another_site_is_a_warning():
 
 
 def test_the_compiler_knows_the_placeholders_of_the_server():
-    assert set(of_the_server.NAMES) <= set(placeholders.OF_THE_SERVER)
+    assert set(server_placeholders.NAMES) <= set(placeholders.OF_THE_SERVER)
 
 
 def test_a_registered_placeholder_is_checked_and_passed_on(monkeypatch):
