@@ -95,7 +95,7 @@ class RaftMachine:
         self._members = members
         self._now = 0.0
         opened = self._opened
-        self.core = core.Core(OWN, members, opened.held, (opened.term, opened.vote), lambda: 0.5)
+        self.core = core.Core(OWN, members, opened.raft_log, (opened.term, opened.vote), lambda: 0.5)
         self.core.start(self._now)
 
     def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
@@ -126,7 +126,7 @@ class RaftMachine:
 
     @property
     def leads(self) -> bool:
-        return self.core.lead is not None
+        return self.core.leader_state is not None
 
     @property
     def term(self) -> int:

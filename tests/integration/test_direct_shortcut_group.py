@@ -78,7 +78,7 @@ def keep_leader_while(system, patch, is_connected):
     start_pre_vote, has_quorum = core.Core._start_pre_vote, leadership.LeaderState.has_quorum
 
     def start_pre_vote_if_needed(self, now):
-        if is_connected() and any(one.lead for one in cores):
+        if is_connected() and any(one.leader_state for one in cores):
             self._reset_election_timer(now)
             return []
         return start_pre_vote(self, now)

@@ -79,7 +79,7 @@ async def test_leader_transfers_leadership_before_it_closes(
     group: store_group.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Each election increments the term by one, so that elections can be counted.
-    monkeypatch.setattr(core, "TERMS_APART", 1)
+    monkeypatch.setattr(core, "MAX_TERM_STEP", 1)
     tries = []
     for _ in range(TRIES):
         leader = await group.leader()

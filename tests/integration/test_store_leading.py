@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixture
 async def test_member_that_sends_all_commands_eventually_becomes_the_leader(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forwarding, "LEAD_COMMANDS", 10)
-    monkeypatch.setattr(forwarding, "LEAD_S", 0.0)
+    monkeypatch.setattr(forwarding, "TRANSFER_COMMANDS", 10)
+    monkeypatch.setattr(forwarding, "TRANSFER_AFTER_S", 0.0)
     group = store_group.Group(tmp_path)
     await group.make()
     try:
@@ -30,7 +30,7 @@ async def test_member_that_sends_all_commands_eventually_becomes_the_leader(
             nonlocal written
             written += 1
             await group.put(busy, f"/{written}")
-            return group.stores[busy]._member.core.lead is not None
+            return group.stores[busy]._member.core.leader_state is not None
 
         await conditions.eventually(leads)
         found = await group.stores[leader].scan(b"/")
@@ -54,7 +54,7 @@ async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_tha
             nonlocal written
             written += 1
             await group.put(first, f"/{written}")
-            return group.stores[first]._member.core.lead is None
+            return group.stores[first]._member.core.leader_state is None
 
         await conditions.eventually(another_leads)
         assert await group.leader() != first
@@ -73,7 +73,7 @@ async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_tha
         assert (await group.stores[first].status()).alarms == ("NOSPACE: the store's disk is full",)
         for store in group.stores.values():
             del store._member.opened.writer._try_reserve  # type: ignore[attr-defined]
-            store._member.room._ahead = 0
+            store._member.disk_space._ahead = 0
 
         async def goes_on() -> bool:
             try:
@@ -91,4 +91,4 @@ def fill(store: raft.RaftStore) -> None:
     """Prevent the member from reserving any more disk space."""
     held = store._member
     held.opened.writer._try_reserve = lambda _size: OSError(errno.ENOSPC, "full")  # type: ignore[method-assign]
-    held.room._ahead = 1 << 30
+    held.disk_space._ahead = 1 << 30

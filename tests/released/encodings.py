@@ -142,7 +142,7 @@ def _etcd() -> dict[str, Any]:
 def _framing() -> dict[str, Any]:
     """Headers around payloads, and payloads that are compared as bytes."""
     kinds = (
-        records.HEADER, records.ENTRY, records.CUT, records.HARD_STATE, records.CHUNK, records.END, records.REPLACED,
+        records.HEADER, records.ENTRY, records.TRUNCATE, records.HARD_STATE, records.CHUNK, records.END, records.SNAPSHOT_INSTALLED,
     )  # fmt: skip
     return {
         "journal record": records.encode(records.Record(records.ENTRY, 7, 8, b"payload"), 9, 10).hex(),

@@ -28,6 +28,12 @@ _PLAIN: dict[type[inspect.Type], str] = {
     inspect.RawType: "raw",
     inspect.DateType: "date",
 }
+_RECORDED_NAMES = {
+    ("transport.Hello", "summary"): "claim",
+    ("messages.LostEntriesNotice", "entry_term"): "held",
+    ("messages.VoteRequest", "is_transfer"): "bidden",
+}
+"""The renamed fields of arrays, with the names that the records have. The encoded array contains no names."""
 _BOUNDS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern")
 _LISTS = (
     inspect.VarTupleType,
@@ -93,8 +99,10 @@ def _fields(info: inspect.StructType, path: str, above: tuple[type, ...]) -> Ite
     if info.forbid_unknown_fields:
         yield f"{path or ROOT}: {STRICT}"
     first = 0 if info.tag is None else 1
+    owner = f"{info.cls.__module__.rpartition('.')[2]}.{info.cls.__name__}"
     for number, field in enumerate(info.fields, first):
-        name = f"[{number}]{field.encode_name}" if info.array_like else f".{field.encode_name}"
+        recorded = _RECORDED_NAMES.get((owner, field.name), field.encode_name)
+        name = f"[{number}]{recorded}" if info.array_like else f".{field.encode_name}"
         yield from _lines(field.type, path + name, (*above, info.cls), _default(field))
 
 

@@ -94,7 +94,7 @@ def test_a_child_connects_during_a_flood_and_established_connections_are_unaffec
 
 def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.MonkeyPatch) -> None:
     """Handshakes were not counted at all, and waited for five seconds each."""
-    monkeypatch.setattr(listener, "ROOM", 8)
+    monkeypatch.setattr(listener, "MAX_HANDSHAKES", 8)
     monkeypatch.setattr(limits, "HELLO_S", 60.0)  # nobody goes by itself
 
     async def main() -> None:
@@ -115,13 +115,13 @@ def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.
         accepts = one._accepting
         assert accepts is not None
         with open_connections(port, 40):
-            await conditions.eventually(lambda: len(accepts._pending_connections) == listener.ROOM)
+            await conditions.eventually(lambda: len(accepts._pending_connections) == listener.MAX_HANDSHAKES)
             context = test_store_hostile_peers.of(held, "c2")
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
             writer.write(test_store_hostile_peers.hello(other) + test_store_hostile_peers.FRAME)
             async with asyncio.timeout(WAIT_S):
                 await received.first.wait()
-            await conditions.eventually(lambda: len(accepts._greeted) <= listener.ROOM)
+            await conditions.eventually(lambda: len(accepts._handshakes) <= listener.MAX_HANDSHAKES)
             writer.transport.abort()
         await one.close()
 

@@ -23,44 +23,48 @@ class Copy:
 
     def __init__(self, world: "Old") -> None:
         self.world = world
-        self.taker = copying.CopyReceiver()
-        self.giver: copying.CopySender | None = None
-        self.by, self.life = "", 0
+        self.receiver = copying.CopyReceiver()
+        self.sender: copying.CopySender | None = None
+        self.by, self.incarnation = "", 0
         self.frames = self.begun = 0
         self.go_on()
 
     def go_on(self) -> None:
         source = self.world.source
-        if not self.taker.next_members:
+        if not self.receiver.next_members:
             if source.random() < 0.01:
-                self.taker, self.giver = copying.CopyReceiver(), None
+                self.receiver, self.sender = copying.CopyReceiver(), None
             for _ in range(source.randrange(1, 6)):
                 self.step()
             self.world.after(COPY_S, self.go_on)
 
     def step(self) -> None:
         source = self.world.source
-        if self.giver is None:
+        if self.sender is None:
             up = [node for node in self.world.nodes.values() if node.up]
             if not up:
                 return
             node = source.choice(up)
-            self.by, self.life, self.giver = node.name, node.life, copying.CopySender(self.taker.have)
+            self.by, self.incarnation, self.sender = (
+                node.name,
+                node.incarnation,
+                copying.CopySender(self.receiver.position),
+            )
         node = self.world.nodes[self.by]
-        if not node.up or node.life != self.life:
-            self.giver = None
+        if not node.up or node.incarnation != self.incarnation:
+            self.sender = None
             return
-        frame = self.giver.next_frame(
+        frame = self.sender.next_frame(
             copying.Source(self.world.names, node.core.log, node.applied, node.state)
         )
         if frame is None:
-            self.giver = None if source.random() < 0.2 else self.giver
+            self.sender = None if source.random() < 0.2 else self.sender
         elif source.random() < 0.03:
-            self.giver = None  # the connection ends with the frame on its way
+            self.sender = None  # the connection ends with the frame on its way
         else:
             self.frames += 1
             self.begun += isinstance(frame, copying.BeginState)
-            self.taker.apply_frame(_FRAME.decode(msgspec.msgpack.encode(frame)))
+            self.receiver.apply_frame(_FRAME.decode(msgspec.msgpack.encode(frame)))
 
 
 class Old(raft_world.World):
@@ -77,14 +81,14 @@ class Old(raft_world.World):
 
     def end(self) -> None:
         """As every MIC that finds the decision does, until the group has ended."""
-        leading = [node for node in self.nodes.values() if node.up and node.core.lead is not None]
+        leading = [node for node in self.nodes.values() if node.up and node.core.leader_state is not None]
         if any(node.up and node.state.sealed for node in self.nodes.values()):
             return
         for node in leading:
             number = next(self._numbers)
             data = commands.encode(commands.Seal(self.following))
             node.proposals[number] = data
-            node.give(messages.Propose(((number, data),)))
+            node.enqueue_input(messages.Propose(((number, data),)))
         self.after(0.3, self.end)
 
     def committed(self, entry: log.Entry, term: int) -> None:
@@ -136,12 +140,12 @@ def test_a_move_loses_nothing_and_its_members_begin_alike(number: int, seed: int
     old.run(FAULTS_S + 5.0)
     kept = {raft_world.key_of(data) for data in old.done}
     assert kept
-    assert all(copy.taker.next_members == old.following for copy in old.copies), "every copy is whole"
-    ended = [copy.taker.state for copy in old.copies]
+    assert all(copy.receiver.next_members == old.following for copy in old.copies), "every copy is whole"
+    ended = [copy.receiver.state for copy in old.copies]
     ended += [node.state for node in old.nodes.values()]
     pictures = {b"".join(image.encode(state)) for state in ended if state is not None}
     assert len(pictures) == 1, "members would begin differently"
-    states = [copy.taker.state for copy in old.copies if copy.taker.state is not None]
+    states = [copy.receiver.state for copy in old.copies if copy.receiver.state is not None]
     following = begun(played + 1, states, late=1 if new_size > 1 else 0)
     following.clients(LIVES_S)
     following.run(LIVES_S)

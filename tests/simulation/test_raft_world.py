@@ -86,24 +86,24 @@ def test_a_snapshot_is_installed_after_entries_that_are_committed_along_with_it(
     world = raft_world.World(1, size=3)
     world.clients(10.0)
     world.run(3.0)
-    leader = next(node for node in world.nodes.values() if node.core.lead is not None)
+    leader = next(node for node in world.nodes.values() if node.core.leader_state is not None)
     behind = next(node for node in world.nodes.values() if node is not leader)
     world.blocked |= {(leader.name, behind.name), (behind.name, leader.name)}
     world.run(5.0)
     last, term = behind.core.log.last, leader.core.term
-    piece = transfer.SnapshotSender(leader.disk, 1 << 20).read_chunk(
+    chunk = transfer.SnapshotSender(leader.disk, 1 << 20).read_chunk(
         messages.SendChunk(behind.name, term, 0, None)
     )
-    assert piece is not None
-    assert piece.last
-    assert piece.end.index > last.index + 2
+    assert chunk is not None
+    assert chunk.last
+    assert chunk.end.index > last.index + 2
     entries = (world.log[last.index + 1], world.log[last.index + 2])
     behind.paused = True
-    behind.give(messages.Received(leader.name, piece))
-    behind.give(
+    behind.enqueue_input(messages.Received(leader.name, chunk))
+    behind.enqueue_input(
         messages.Received(leader.name, messages.AppendEntries(term, last, entries, last.index + 2, 0))
     )
     behind.paused = False
-    behind.go_on()
+    behind.process_inputs()
     world.run(5.1)
-    assert behind.applied == piece.end.index
+    assert behind.applied == chunk.end.index

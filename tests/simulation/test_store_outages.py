@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from coordinator.store.backends.raft import core, leadership, messages, room
+from coordinator.store.backends.raft import core, disk_space, leadership, messages
 from coordinator.store.backends.raft.disk import journal
 from tests.simulation import test_old_disks, test_raft_world
 from tests.support import outage_world, world_seeds
@@ -17,8 +17,8 @@ SEEDS_FOR_A_BUG = 200
 def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "RESERVE_BYTES", 4096)
     monkeypatch.setattr(journal, "MARGIN_BYTES", 2048)
-    monkeypatch.setattr(room, "AHEAD_BYTES", 3072)
-    monkeypatch.setattr(room, "VITAL_BYTES", 256)
+    monkeypatch.setattr(disk_space, "AHEAD_BYTES", 3072)
+    monkeypatch.setattr(disk_space, "HARD_STATE_BYTES", 256)
 
 
 def made(seed: int, *, put_back: bool = False) -> outage_world.World:
@@ -52,12 +52,12 @@ def test_outages_lose_nothing_and_stop_no_member(
 def no_room_for_votes(patch: pytest.MonkeyPatch) -> None:
     """Planted bug: after a power cut on a full disk, a member releases the space for its next vote, votes and stops."""
     patch.setattr(journal.Journal, "_forget_after", lambda self, end: self._appender.truncate(end))
-    patch.setattr(room, "_writes_hard_state", lambda _given, _term: False)
+    patch.setattr(disk_space, "_writes_hard_state", lambda _event, _term: False)
 
 
 def nothing_sent_again(patch: pytest.MonkeyPatch) -> None:
     """Planted bug: a leader keeps waiting for responses to messages that were silently dropped."""
-    patch.setattr(leadership, "STALLED_BEATS", 10**9)
+    patch.setattr(leadership, "STALLED_HEARTBEATS", 10**9)
 
 
 def said_before_synced(patch: pytest.MonkeyPatch) -> None:
@@ -77,11 +77,11 @@ def leases_by_the_clock(patch: pytest.MonkeyPatch) -> None:
     """
     honest = core.Core._on_read
 
-    def read(self: core.Core, given: messages.Read, now: float) -> list[messages.Output]:
-        fresh = self.lead is not None and self.lead.has_quorum(now - core.ELECTION_S)
+    def read(self: core.Core, event: messages.Read, now: float) -> list[messages.Output]:
+        fresh = self.leader_state is not None and self.leader_state.has_quorum(now - core.ELECTION_S)
         if fresh and self.log.term_at(self.commit) == self.term:
-            return [messages.ReadReady(given.ticket, self.commit)]
-        return honest(self, given, now)
+            return [messages.ReadReady(event.ticket, self.commit)]
+        return honest(self, event, now)
 
     patch.setattr(core, "_HANDLERS", {**core._HANDLERS, messages.Read: read})
 

@@ -34,7 +34,7 @@ class Node(raft_world.Node):
             if other is not self and other.up:
                 other.liveness.connection_changed(self.name, connected=connected)
 
-    def fitting(self, inbox):
+    def filter_inputs(self, inbox):
         for given in inbox:
             if isinstance(given, messages.Received):
                 self.liveness.record_contact(given.sender, self.clock)
@@ -52,12 +52,12 @@ class World(raft_world.World):
 
     def __init__(self, seed):
         super().__init__(seed, size=(3, 5)[seed % 2])
-        self.like_minded = False
+        self.similar_timeouts = False
         self.heal()
         self.run(5.0)
 
     def member(self, *, leading):
-        return next(node for node in self.nodes.values() if (node.core.lead is not None) == leading)
+        return next(node for node in self.nodes.values() if (node.core.leader_state is not None) == leading)
 
     def until_failed(self, node, limit_s):
         """Return the seconds until a running member declares the node failed, or None."""

@@ -25,8 +25,8 @@ class World(raft_world.World):
         self.put_back = put_back
         self.copies: dict[str, object] = {}
         self.restored = False
-        self.greeted: set[tuple[str, str, int]] = set()
-        self.claimed_at: dict[tuple[str, str], float] = {}
+        self.summaries_sent: set[tuple[str, str, int]] = set()
+        self.summary_received_at: dict[tuple[str, str], float] = {}
         """When a member sent its log summary to another member."""
         self.shown: dict[int, tuple[float, lost_commits.port.CommitPoint]] = {}
         """The newest position of each term, as the servers record it."""
@@ -38,11 +38,11 @@ class World(raft_world.World):
         self.repeat(SHOWN_S, self.show)
 
     def repeat(self, every: float, act: Callable[[], None]) -> None:
-        def go_on() -> None:
+        def repeat() -> None:
             act()
-            self.after(every, go_on)
+            self.after(every, repeat)
 
-        self.after(every * self.source.random(), go_on)
+        self.after(every * self.source.random(), repeat)
 
     # The work of the I/O layers in production.
 
@@ -55,16 +55,16 @@ class World(raft_world.World):
             if node.core.is_isolated:
                 self.noticed.setdefault("holds what the others lack", node.name)
             leader = self.nodes.get(node.core.leader or "")
-            if not node.core.votes and leader is not None and leader.core.lead is not None:
+            if not node.core.may_vote and leader is not None and leader.core.leader_state is not None:
                 self.catch_up(node, leader)
 
     def meet(self, one: raft_world.Node, other: raft_world.Node) -> None:
-        link = (one.name, other.name, one.life * 1000 + other.life)
-        if link not in self.greeted and link[:2] not in self.blocked:
-            self.greeted.add(link)
-            other.claims[one.name] = one.core.log_summary()
-            self.claimed_at[other.name, one.name] = self.now
-            other.give(messages.LogSummaryReceived(one.name, one.core.log_summary()))
+        link = (one.name, other.name, one.incarnation * 1000 + other.incarnation)
+        if link not in self.summaries_sent and link[:2] not in self.blocked:
+            self.summaries_sent.add(link)
+            other.log_summaries[one.name] = one.core.log_summary()
+            self.summary_received_at[other.name, one.name] = self.now
+            other.enqueue_input(messages.LogSummaryReceived(one.name, one.core.log_summary()))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
         """The log summary is the first message on a connection."""
@@ -73,16 +73,20 @@ class World(raft_world.World):
         super().arrive(sender, to, message)
 
     def catch_up(self, node: raft_world.Node, leader: raft_world.Node) -> None:
-        confirmed = leader.core.lead.has_quorum(leader.clock - 0.2) and not leader.paused
+        confirmed = leader.core.leader_state.has_quorum(leader.clock - 0.2) and not leader.paused
         own_term = leader.core.log.term_at(leader.core.commit) == leader.core.term
         if confirmed and own_term and node.applied >= leader.core.commit:
             catching_up.remove_marker(node.disk)
-            node.give(messages.CaughtUp())
+            node.enqueue_input(messages.CaughtUp())
 
     def show(self) -> None:
         """Publish the active coordinator's heartbeat, which every server keeps."""
         for node in self.nodes.values():
-            if node.up and node.core.lead is not None and node.core.lead.has_quorum(node.clock - 0.5):
+            if (
+                node.up
+                and node.core.leader_state is not None
+                and node.core.leader_state.has_quorum(node.clock - 0.5)
+            ):
                 point = lost_commits.commit_point(node.core, "")
                 known = self.shown.get(point.term)
                 if known is None or known[1].index < point.index:
@@ -113,7 +117,9 @@ class World(raft_world.World):
     def has_read(self, node: raft_world.Node, read: raft_world.Read) -> None:
         self.tried(lambda: raft_world.World.has_read(self, node, read))
         claims = {
-            other: text for other, text in node.claims.items() if self.claimed_at[node.name, other] <= read.at
+            other: text
+            for other, text in node.log_summaries.items()
+            if self.summary_received_at[node.name, other] <= read.at
         }
         shown = [point for at, point in self.shown.values() if at <= read.at]
         for reported in lost_commits.find_missing(node.core, claims, shown):
@@ -135,12 +141,12 @@ class World(raft_world.World):
 
         Only writes that servers had time to record before a fault count.
         """
-        leaders = [node for node in self.nodes.values() if node.up and node.core.lead is not None]
+        leaders = [node for node in self.nodes.values() if node.up and node.core.leader_state is not None]
         held = {key for node in leaders for key, _item in node.state.keys.pairs()}
         witnessed = [
             data
             for data, at in self.done.items()
-            if not any(at <= problem <= at + WITNESSED_S for problem in self.troubled)
+            if not any(at <= problem <= at + WITNESSED_S for problem in self.fault_times)
         ]
         return [data for data in witnessed if raft_world.key_of(data) not in held]
 

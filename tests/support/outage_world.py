@@ -8,7 +8,7 @@ import errno
 from collections.abc import Iterable
 
 from coordinator import errors
-from coordinator.store.backends.raft import messages, proposal_queue, room
+from coordinator.store.backends.raft import disk_space, messages, proposal_queue
 from tests.support import old_disk_world, raft_world
 
 FULL_S = (0.5, 8.0)
@@ -46,40 +46,44 @@ class Node(raft_world.Node):
     def start(self) -> None:
         self.disk.full = self.world.now < self.full_until
         super().start()
-        self.room = room.DiskSpace(self.opened.writer, alone=False)
+        self.disk_space = disk_space.DiskSpace(self.opened.writer, alone=False)
 
-    def fitting(self, inbox: list[messages.Input]) -> list[messages.Input]:
+    def filter_inputs(self, inbox: list[messages.Input]) -> list[messages.Input]:
         """Drop or reject the inputs for which the disk has no space, as `member` does."""
         self.disk.full = self.world.now < self.full_until
         received = [one for one in inbox if not isinstance(one, messages.Propose)]
         size = sum(map(proposal_queue.entries_bytes, received))
-        received = self.make_room(size) + self.room.filter_inputs(received, size, self.core.term)
+        received = self.reserve_space(size) + self.disk_space.filter_inputs(received, size, self.core.term)
         requests = [item for one in inbox if isinstance(one, messages.Propose) for item in one.items]
         return [*received, messages.Propose(self.admitted(requests))] if requests else received
 
     def admitted(self, requests: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
         """The commands that the leader accepts."""
-        for reported in self.make_room(
+        for reported in self.reserve_space(
             sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)
         ):
             self.core.full = reported.full  # the consequences are handled at the next heartbeat
         passed, size = [], 0
         for ticket, data in requests:
             needed = size + len(data) + proposal_queue.ENTRY_BYTES
-            refusal = self.room.error_if_no_space(data, needed, self.core, self.clock)
+            refusal = self.disk_space.error_if_no_space(data, needed, self.core, self.clock)
             if refusal is None:
                 size = needed
                 passed.append((ticket, data))
                 continue
             self.world.turned_away += 1
             self.world.refusals.append(refusal)
-            self.refuse(ticket)
+            self.decline(ticket)
         return tuple(passed)
 
-    def make_room(self, size_bytes: int) -> list[messages.DiskSpaceChanged]:
-        if self.room.needs_reservation(size_bytes, self.clock):
-            self.room.reserve(size_bytes, self.clock)
-        return [] if self.room.full == self.core.full else [messages.DiskSpaceChanged(self.room.full)]
+    def reserve_space(self, size_bytes: int) -> list[messages.DiskSpaceChanged]:
+        if self.disk_space.needs_reservation(size_bytes, self.clock):
+            self.disk_space.reserve(size_bytes, self.clock)
+        return (
+            []
+            if self.disk_space.full == self.core.full
+            else [messages.DiskSpaceChanged(self.disk_space.full)]
+        )
 
     def maybe_snapshot(self) -> None:
         try:
@@ -126,7 +130,9 @@ class World(old_disk_world.World):
             return
         draw = self.outages
         some = draw.sample(self.names, draw.randint(1, len(self.names)))
-        leading = [node.name for node in self.nodes.values() if node.up and node.core.lead is not None]
+        leading = [
+            node.name for node in self.nodes.values() if node.up and node.core.leader_state is not None
+        ]
         if leading and draw.random() < ALONE:
             some = leading[-1:]
         kind = draw.choice((self.fill, self.fall_silent, self.cut_power))
@@ -141,7 +147,7 @@ class World(old_disk_world.World):
 
     def fall_silent(self, some: Iterable[str]) -> None:
         """Drop the packets to these members, and often from them, without notifying either end of a connection."""
-        self.troubled.append(self.now)
+        self.fault_times.append(self.now)
         for name in some:
             pairs = {(other, name) for other in self.names if other != name}
             if self.outages.random() < BOTH:
@@ -198,7 +204,7 @@ class World(old_disk_world.World):
         self.run(self.now + 2 * SERVED_S)
 
     def leader(self) -> Node:
-        (leading,) = (node for node in self.nodes.values() if node.core.lead is not None)
+        (leading,) = (node for node in self.nodes.values() if node.core.leader_state is not None)
         return leading
 
     def goes_on(self, when: str) -> None:

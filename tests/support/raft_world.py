@@ -21,7 +21,7 @@ from tests.support import store_disk
 
 CLUSTER = names.ClusterId("world")
 SNAPSHOT_EVERY = 25
-PIECE_BYTES = 2000
+CHUNK_BYTES = 2000
 _MESSAGE: msgspec.msgpack.Decoder[messages.Message] = msgspec.msgpack.Decoder(messages.Message)
 
 
@@ -47,7 +47,7 @@ class Node:
         self.disk = store_disk.FakeFiles()
         self.up = False
         self.paused = False
-        self.life = 0
+        self.incarnation = 0
         identity = journal.Identity(CLUSTER, name, world.names)
         recovery.create_member(self.disk, identity, store_disk.SeededRandom(world.source.getrandbits(32)))
 
@@ -56,23 +56,26 @@ class Node:
         opened = recovery.open_member(self.disk, CLUSTER, source)
         self.opened = opened
         self.up, self.busy = True, False
-        self.life += 1
+        self.incarnation += 1
         self.state = opened.state
-        self.applied = self.snapshot_at = opened.held.prev.index
+        self.applied = self.snapshot_at = opened.raft_log.prev.index
         self.core = core.Core(
             self.name,
             opened.identity.members,
-            opened.held,
+            opened.raft_log,
             (opened.term, opened.vote),
-            lambda: source.uniform(0, 0.1 if self.world.like_minded else 1),
+            lambda: source.uniform(0, 0.1 if self.world.similar_timeouts else 1),
         )
-        self.core.known, self.core.votes = opened.committed, not catching_up.is_marked(self.disk)
-        self.core.owed = catching_up.lost_log_end(self.disk)
+        self.core.persisted_commit, self.core.may_vote = (
+            opened.committed,
+            not catching_up.is_marked(self.disk),
+        )
+        self.core.lost_position = catching_up.lost_log_end(self.disk)
         self.notes = commit_notes.CommitIndexSchedule(opened.committed, alone=False)
         self.incoming = transfer.SnapshotReceiver(self.disk)
-        self.outgoing = transfer.SnapshotSender(self.disk, PIECE_BYTES)
+        self.outgoing = transfer.SnapshotSender(self.disk, CHUNK_BYTES)
         self.inbox: list[messages.Input] = []
-        self.claims: dict[str, messages.LogSummary] = {}
+        self.log_summaries: dict[str, messages.LogSummary] = {}
         self.proposals: dict[int, bytes] = {}
         self.waiting: dict[int, tuple[int, bytes]] = {}
         self.reads: dict[int, Read] = {}
@@ -88,33 +91,33 @@ class Node:
         """Return the real seconds until this member's clock reaches the given time."""
         return deadline - self.clock
 
-    def fitting(self, inbox: list[messages.Input]) -> list[messages.Input]:
+    def filter_inputs(self, inbox: list[messages.Input]) -> list[messages.Input]:
         """Return the inputs for which the disk has space."""
         return inbox
 
     def crash(self) -> None:
         self.up = False
-        self.world.troubled.append(self.world.now)
+        self.world.fault_times.append(self.world.now)
         self.disk.power_cut(self.world.source)
 
-    def give(self, given: messages.Input) -> None:
+    def enqueue_input(self, event: messages.Input) -> None:
         if not self.up:
             return
-        self.inbox.append(given)
-        self.go_on()
+        self.inbox.append(event)
+        self.process_inputs()
 
-    def go_on(self) -> None:
+    def process_inputs(self) -> None:
         if not self.busy:
-            batch = self.begin()
+            batch = self.start_batch()
             if batch is not None:
-                self.see_through(*batch)
+                self.finish_batch(*batch)
 
-    def begin(self) -> Batch | None:
+    def start_batch(self) -> Batch | None:
         """Pass waiting inputs to the core, and start writing its outputs."""
         if not self.up or self.paused or not self.inbox:
             return None
-        inbox, self.inbox = self.fitting(self.inbox), []
-        outputs = [o for given in inbox for o in self.core.handle(given, self.clock)]
+        inbox, self.inbox = self.filter_inputs(self.inbox), []
+        outputs = [o for event in inbox for o in self.core.handle(event, self.clock)]
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
                 self.world.send(self.name, output.to, output.message)
@@ -126,17 +129,19 @@ class Node:
             self.opened.writer.write_commit_index(committed)
         return outputs, written
 
-    def see_through(self, outputs: list[messages.Output], written: list[messages.Persist]) -> None:
+    def finish_batch(self, outputs: list[messages.Output], written: list[messages.Persist]) -> None:
         if not written:
             self.perform(outputs)
             self.set_timer()
             return
         self.busy = True
-        life = self.life
-        self.world.after(self.world.disk_delay(), lambda: self.synced(life, outputs, written))
+        incarnation = self.incarnation
+        self.world.after(self.world.disk_delay(), lambda: self.synced(incarnation, outputs, written))
 
-    def synced(self, life: int, outputs: list[messages.Output], written: list[messages.Persist]) -> None:
-        if life != self.life or not self.up:
+    def synced(
+        self, incarnation: int, outputs: list[messages.Output], written: list[messages.Persist]
+    ) -> None:
+        if incarnation != self.incarnation or not self.up:
             return
         self.opened.writer.sync()
         self.busy = False
@@ -144,14 +149,14 @@ class Node:
         if last is not None:
             outputs += self.core.handle(messages.Persisted(last), self.clock)
         alone = any(isinstance(output, messages.SaveChunk) for output in outputs)
-        following = None if alone else self.begin()
+        following = None if alone else self.start_batch()
         self.perform(outputs)
         if following is None:
             self.maybe_snapshot()
         self.set_timer()
         if following is not None:
-            self.see_through(*following)
-        self.go_on()
+            self.finish_batch(*following)
+        self.process_inputs()
 
     def perform(self, outputs: Sequence[messages.Output]) -> None:  # noqa: C901 one line per kind of output
         for output in outputs:
@@ -159,41 +164,41 @@ class Node:
                 case messages.Send(to, message, False):
                     self.world.send(self.name, to, message)
                 case messages.SendChunk(to):
-                    piece = self.outgoing.read_chunk(output)
-                    if piece is not None:
-                        self.world.send(self.name, to, piece)
+                    chunk = self.outgoing.read_chunk(output)
+                    if chunk is not None:
+                        self.world.send(self.name, to, chunk)
                 case messages.Commit(entries):
                     self.apply(entries)
                 case messages.Accepted(ticket, position):
                     self.waiting[position.index] = (position.term, self.proposals.pop(ticket))
                 case messages.Declined(ticket):
-                    self.refuse(ticket)
+                    self.decline(ticket)
                     self.reads.pop(ticket, None)
                 case messages.ReadReady(ticket, index):
                     self.read(self.reads.pop(ticket), index)
                 case messages.CatchUp():
-                    self.remember(self.life)
+                    self.record_catch_up(self.incarnation)
                 case messages.LeaderChanged(term, _leader, True):
                     self.world.elected(self, term)
                 case _:
                     pass
         # As in production, snapshot chunks are saved after the entries that are committed in the same step.
-        for kept in [output for output in outputs if isinstance(output, messages.SaveChunk)]:
-            self.keep(kept.sender, kept.piece)
+        for saved in [output for output in outputs if isinstance(output, messages.SaveChunk)]:
+            self.save_chunk(saved.sender, saved.chunk)
 
-    def refuse(self, ticket: int) -> None:
+    def decline(self, ticket: int) -> None:
         data = self.proposals.pop(ticket, None)
         if data is not None:
-            self.world.refused.add(data)
+            self.world.declined.add(data)
 
-    def remember(self, life: int) -> None:
+    def record_catch_up(self, incarnation: int) -> None:
         """The member does not vote until it has caught up. On a full disk, that is recorded once there is space."""
-        if life != self.life or not self.up or self.core.votes:
+        if incarnation != self.incarnation or not self.up or self.core.may_vote:
             return
         try:
-            catching_up.write_marker(self.disk, self.core.owed)
+            catching_up.write_marker(self.disk, self.core.lost_position)
         except OSError:
-            self.world.after(catching_up.RETRY_S, lambda: self.remember(life))
+            self.world.after(catching_up.RETRY_S, lambda: self.record_catch_up(incarnation))
 
     def apply(self, entries: Sequence[log.Entry]) -> None:
         for entry in entries:
@@ -210,18 +215,18 @@ class Node:
         assert index <= self.applied, "a leader has applied what it has committed"
         self.world.has_read(self, read)
 
-    def keep(self, sender: str, piece: messages.InstallSnapshot) -> None:
-        kept = self.incoming.save_chunk(self.core.term, piece)
-        if isinstance(kept, messages.InstallResponse):
-            self.world.send(self.name, sender, kept)
-        elif kept is not None and kept.header.end.index > self.core.commit:
-            end, terms = kept.header.end, kept.header.terms
+    def save_chunk(self, sender: str, chunk: messages.InstallSnapshot) -> None:
+        saved = self.incoming.save_chunk(self.core.term, chunk)
+        if isinstance(saved, messages.InstallResponse):
+            self.world.send(self.name, sender, saved)
+        elif saved is not None and saved.header.end.index > self.core.commit:
+            end, terms = saved.header.end, saved.header.terms
             if self.core.would_discard_committed(sender, end, terms):
                 return
-            held = log.Log(self.core.log.prev, self.core.log.entries)
-            held.replace(end)
-            transfer.install(self.disk, self.opened.writer, end, held.last)
-            self.state, self.applied = kept.state, end.index
+            raft_log = log.Log(self.core.log.prev, self.core.log.entries)
+            raft_log.replace(end)
+            transfer.install(self.disk, self.opened.writer, end, raft_log.last)
+            self.state, self.applied = saved.state, end.index
             self.perform(self.core.handle(messages.SnapshotInstalled(sender, end, terms), self.clock))
             self.world.installs += 1
 
@@ -241,11 +246,11 @@ class Node:
         self.core.handle(messages.Snapshotted(max(end.index - 3, self.core.log.prev.index)), self.clock)
 
     def set_timer(self) -> None:
-        life, deadline = self.life, self.core.deadline
+        incarnation, deadline = self.incarnation, self.core.deadline
 
         def fire() -> None:
-            if life == self.life and self.up and self.core.deadline <= self.clock:
-                self.give(messages.Tick())
+            if incarnation == self.incarnation and self.up and self.core.deadline <= self.clock:
+                self.enqueue_input(messages.Tick())
 
         if deadline < float("inf"):
             self.world.after(max(self.until(deadline), 0) + 1e-6, fire)
@@ -287,18 +292,18 @@ class World:
         self.installs = 0
         self.commits = 0
         self.loss = 0.0
-        self.twice = 0.0
+        self.duplication = 0.0
         self.slow = 0.0
         # Slow networks make elections long, so that crashes happen during them; equal timeouts make votes split.
         self.latency = self.source.choice(((0.001, 0.01), (0.01, 0.1), (0.05, 0.25)))
-        self.like_minded = self.source.random() < 0.5
+        self.similar_timeouts = self.source.random() < 0.5
         self.blocked: set[tuple[str, str]] = set()
         self.names = tuple(f"m{at}" for at in range(size))
         self.log: dict[int, log.Entry] = {}
         self.commit_terms: dict[int, int] = {}
         self.leaders: dict[int, tuple[str, int]] = {}
         self.done: dict[bytes, float] = {}
-        self.troubled: list[float] = []
+        self.fault_times: list[float] = []
         """When a member crashed, paused or was partitioned.
 
         No server may have seen the writes that it had just acknowledged.
@@ -308,7 +313,7 @@ class World:
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._numbers = itertools.count(1)
-        self.refused: set[bytes] = set()
+        self.declined: set[bytes] = set()
         """The writes that were reported to clients as not applied."""
         self.nodes = {name: self.node_type(self, name) for name in self.names}
         for node in self.nodes.values():
@@ -331,29 +336,31 @@ class World:
     def send(self, sender: str, to: str, message: messages.Message) -> None:
         if self.source.random() < 0.02:
             message = _MESSAGE.decode(msgspec.msgpack.encode(message))
-        for _copy in range(1 + (self.source.random() < self.twice)):
+        for _copy in range(1 + (self.source.random() < self.duplication)):
             if self.source.random() < self.loss:
                 continue
-            delay = self.source.uniform(*self.latency) * (10 if self.source.random() < self.twice else 1)
+            delay = self.source.uniform(*self.latency) * (
+                10 if self.source.random() < self.duplication else 1
+            )
             self.after(delay, lambda: self.arrive(sender, to, message))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
         if (sender, to) not in self.blocked:
-            self.nodes[to].give(messages.Received(sender, message))
+            self.nodes[to].enqueue_input(messages.Received(sender, message))
 
     # Clients.
 
     def clients(self, until: float) -> None:
         """Write and read at random members until that time, more often at a leader."""
         node = self.nodes[self.source.choice(self.names)]
-        leading = [n for n in self.nodes.values() if n.up and n.core.lead is not None]
+        leading = [n for n in self.nodes.values() if n.up and n.core.leader_state is not None]
         if leading and self.source.random() < 0.8:
             node = self.source.choice(leading)
         if node.up and not node.paused:
             if self.source.random() < 0.7:
                 self.write(node, self.source.randrange(1, 4))
             else:
-                self.ask(node)
+                self.request_read(node)
         if self.now < until:
             self.after(self.source.expovariate(1 / 0.05), lambda: self.clients(until))
 
@@ -365,12 +372,12 @@ class World:
             data = commands.encode(commands.Txn(success=(put,)))
             node.proposals[number] = data
             items.append((number, data))
-        node.give(messages.Propose(tuple(items)))
+        node.enqueue_input(messages.Propose(tuple(items)))
 
-    def ask(self, node: Node) -> None:
+    def request_read(self, node: Node) -> None:
         ticket = next(self._numbers)
         node.reads[ticket] = Read(len(self.done), self.now, next(reversed(self.done), b""))
-        node.give(messages.Read(ticket))
+        node.enqueue_input(messages.Read(ticket))
 
     # Faults.
 
@@ -379,14 +386,14 @@ class World:
         source = self.source
         if self.now >= until:
             return
-        leading = [n.name for n in self.nodes.values() if n.up and n.core.lead is not None]
+        leading = [n.name for n in self.nodes.values() if n.up and n.core.leader_state is not None]
         name = source.choice(leading) if leading and source.random() < 0.5 else source.choice(self.names)
         node = self.nodes[name]
         others = [n for n in self.names if n != name]
         kind = source.randrange(12)
         self.story.append((self.now, f"fault: {FAULTS[min(kind, len(FAULTS) - 1)]} at {name}"))
         if kind in CUTS:
-            self.troubled.append(self.now)
+            self.fault_times.append(self.now)
         if kind <= 2 and node.up:
             node.crash()
             away = source.choice((source.uniform(0.001, 0.1), source.uniform(0.1, 2)))
@@ -396,13 +403,13 @@ class World:
         elif kind == 4:
             self.blocked |= {(name, o) for o in others if source.random() < 0.7}
         elif kind == 5:
-            self.loss, self.twice = source.choice((0, 0.05, 0.2)), source.choice((0, 0.1, 0.3))
+            self.loss, self.duplication = source.choice((0, 0.05, 0.2)), source.choice((0, 0.1, 0.3))
         elif kind == 6:
             self.slow = source.choice((0, 0.1))
         elif kind == 7 and node.up:
             self.pause(node, source.uniform(0.2, 2.5))
         elif kind == 8:
-            node.give(messages.Resign())
+            node.enqueue_input(messages.TransferLeadership())
         else:
             self.blocked.clear()
         self.after(source.uniform(0.1, 1.2), lambda: self.faults(until))
@@ -412,20 +419,20 @@ class World:
 
         def resume() -> None:
             node.paused = False
-            node.go_on()
+            node.process_inputs()
 
         self.after(length, resume)
 
     def heal(self) -> None:
         self.story.append((self.now, "the last fault heals"))
         self.blocked.clear()
-        self.loss = self.twice = self.slow = 0.0
+        self.loss = self.duplication = self.slow = 0.0
         self.latency = (0.001, 0.01)
         for node in self.nodes.values():
             node.paused = False
             if not node.up:
                 node.start()
-            node.go_on()
+            node.process_inputs()
 
     # Checks.
 
@@ -444,13 +451,13 @@ class World:
         self.done[data] = self.now
 
     def elected(self, node: Node, term: int) -> None:
-        known = self.leaders.setdefault(term, (node.name, node.life))
-        assert known == (node.name, node.life), f"two leaders in term {term}"
-        held = node.core.log
+        known = self.leaders.setdefault(term, (node.name, node.incarnation))
+        assert known == (node.name, node.incarnation), f"two leaders in term {term}"
+        raft_log = node.core.log
         for index, entry in self.log.items():
             # A suspended member may learn late that it won an older term, which need not have later entries.
-            owed = self.commit_terms[index] < term and index > held.prev.index
-            assert not owed or held.term_at(index) == entry.term, (
+            is_required = self.commit_terms[index] < term and index > raft_log.prev.index
+            assert not is_required or raft_log.term_at(index) == entry.term, (
                 f"the leader of term {term} lacks committed entry {index}"
             )
         self.check_logs()
@@ -461,22 +468,22 @@ class World:
             mine = {e.index: e for e in one.core.log.entries}
             same = False
             for entry in reversed(other.core.log.entries):
-                held = mine.get(entry.index)
-                if held is not None and (same or held.term == entry.term):
+                own_entry = mine.get(entry.index)
+                if own_entry is not None and (same or own_entry.term == entry.term):
                     same = True
-                    assert held == entry, f"logs differ below {entry.index}"
+                    assert own_entry == entry, f"logs differ below {entry.index}"
 
     def check_end(self) -> None:
         """After the faults: all members have the same content, and everything acknowledged."""
         self.check_logs()
-        leaders = [n for n in self.nodes.values() if n.core.lead is not None]
+        leaders = [n for n in self.nodes.values() if n.core.leader_state is not None]
         assert len(leaders) == 1, "one member leads"
         committed = {entry.data for entry in self.log.values()}
         assert set(self.done) <= committed, "I4: something acknowledged is gone"
-        assert not self.refused & committed, (
+        assert not self.declined & committed, (
             "I13: something was done of which a client was told that it was not"
         )
-        pictures = [list(image.encode(n.state)) for n in self.nodes.values()]
-        assert all(observed == pictures[0] for observed in pictures), "states differ"
+        images = [list(image.encode(n.state)) for n in self.nodes.values()]
+        assert all(observed == images[0] for observed in images), "states differ"
         keys = {key for key, _item in leaders[0].state.keys.pairs()}
         assert len(keys) >= len(self.done)

@@ -70,7 +70,7 @@ async def _taken(base: pathlib.Path, *, early: bool) -> mvcc.State:
             async with asyncio.timeout(FRAME_S):
                 reader, writer = await asyncio.open_connection(host, port)
             try:
-                have = msgspec.msgpack.encode(taker.have)
+                have = msgspec.msgpack.encode(taker.position)
                 writer.write(HEAD.pack(len(have)) + have)
                 while not taker.next_members:
                     async with asyncio.timeout(FRAME_S):

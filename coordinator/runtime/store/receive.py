@@ -147,7 +147,10 @@ class StoreReceiver:
         behind = self._taker.behind if self._looked else -1
         return msgspec.msgpack.encode(
             copies.CopyProgress(
-                self._taker.have, behind, whole=self._whole, trouble=self._problem or self._artifacts.problem
+                self._taker.position,
+                behind,
+                whole=self._whole,
+                trouble=self._problem or self._artifacts.problem,
             )
         )
 

@@ -60,11 +60,11 @@ def remove_marker(directory: files.Files) -> None:
     directory.sync_directory()
 
 
-def update_marker(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
+def update_marker(directory: files.Files, end: log.Position | None, *, caught_up: bool) -> None:
     """Record on disk whether the member is still catching up after it lost entries. The marker file is removed if
-    `over` is set, and written otherwise. Raises `OSError` on failure.
+    `caught_up` is set, and written otherwise. Raises `OSError` on failure.
     """
-    if over:
+    if caught_up:
         remove_marker(directory)
     else:
         write_marker(directory, end)

@@ -40,8 +40,8 @@ class Calls(Protocol):
 class SingleMemberCalls:
     """Executes commands in a single-member group, where this member is always the leader."""
 
-    def __init__(self, running: member.Member) -> None:
-        self._member = running
+    def __init__(self, raft_member: member.Member) -> None:
+        self._member = raft_member
 
     async def execute(self, command: commands.Command) -> mvcc.Result:
         proposal = await self._member.propose(commands.encode(command))
@@ -67,16 +67,16 @@ class SingleMemberCalls:
 class GroupCalls:
     """Executes commands in a group of several members by sending them to the leader, even across a leader change."""
 
-    def __init__(self, route: forwarding.Forwarder, clock: effects.Clock) -> None:
-        self._route = route
+    def __init__(self, forwarder: forwarding.Forwarder, clock: effects.Clock) -> None:
+        self._forwarder = forwarder
         self._clock = clock
         self._session: _Session | None = None
         self._slots = asyncio.Semaphore(limits.STORE_REQUESTS)
 
     async def execute(self, command: commands.Command) -> mvcc.Result:
         if not isinstance(command, commands.Txn):
-            result, doubtful = await self._retry(command)
-            return _reconcile_retry(command, result) if doubtful else result
+            result, maybe_applied = await self._retry(command)
+            return _reconcile_retry(command, result) if maybe_applied else result
         if command.request is not None:
             return (await self._retry(command))[0]
         async with self._slots:
@@ -88,11 +88,11 @@ class GroupCalls:
                 while not await self._try_barrier():  # noqa: ASYNC110 nothing tells when a leader would answer
                     await asyncio.sleep(RETRY_S)
         except TimeoutError as error:
-            raise self._route.read_timeout_error from error
+            raise self._forwarder.read_timeout_error from error
 
     async def _try_barrier(self) -> bool:
         try:
-            await self._route.barrier()
+            await self._forwarder.barrier()
         except errors.NoQuorumError:
             return False
         return True
@@ -105,17 +105,17 @@ class GroupCalls:
             session = await self._open_session()
             request = session.next_request_id()
             try:
-                result, doubtful = await self._retry(msgspec.structs.replace(txn, request=request))
+                result, maybe_applied = await self._retry(msgspec.structs.replace(txn, request=request))
             finally:
                 session.in_flight.discard(request.number)
-            if not isinstance(result, mvcc.Rejected) or result.code != "session_unknown" or doubtful:
+            if not isinstance(result, mvcc.Rejected) or result.code != "session_unknown" or maybe_applied:
                 return result
             if self._session is session:
                 self._session = None
 
     async def _open_session(self) -> "_Session":
         while self._session is None:
-            result, _doubtful = await self._retry(commands.SessionOpen())
+            result, _maybe_applied = await self._retry(commands.SessionOpen())
             if isinstance(result, mvcc.Rejected):
                 raise errors.RefusedError(result.detail)
             assert isinstance(result.answer, int)
@@ -129,16 +129,16 @@ class GroupCalls:
         """
         data = commands.encode(command)
         started = self._clock.monotonic()
-        doubtful = False
+        maybe_applied = False
         while True:
             try:
-                return await self._route.execute(data), doubtful
+                return await self._forwarder.execute(data), maybe_applied
             except (errors.NoQuorumError, pending.OverwrittenError):
                 pass
             except pending.OutcomeUnknownError:
-                doubtful = True
-            if self._clock.monotonic() - started > (UNKNOWN_OUTCOME_S if doubtful else QUORUM_S):
-                if doubtful:
+                maybe_applied = True
+            if self._clock.monotonic() - started > (UNKNOWN_OUTCOME_S if maybe_applied else QUORUM_S):
+                if maybe_applied:
                     raise errors.UnknownOutcomeError(
                         "the store lost its leader before the change was confirmed, and no new leader "
                         "responded in time"

@@ -21,6 +21,7 @@ from coordinator import errors, names
 from coordinator.store import commands, image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
+from coordinator.support import renamed_fields
 
 BATCH_BYTES: Final = 1024 * 1024
 BATCH_ENTRIES: Final = 1024
@@ -62,11 +63,11 @@ class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
 Frame = BeginState | StateChunk | Entries
 
 
-class Source(msgspec.Struct, frozen=True):
+class Source(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """A store member's log and state at one moment, from which another server can copy the store."""
 
     members: tuple[str, ...]
-    held: log.Log
+    raft_log: log.Log
     applied: int
     state: mvcc.State
 
@@ -74,20 +75,20 @@ class Source(msgspec.Struct, frozen=True):
         """Return whether this member's log has the entries that are needed to continue a partial copy of the store.
         `end` is the position of the copy's last entry.
         """
-        return end.index <= self.applied and self.held.term_at(end.index) == end.term
+        return end.index <= self.applied and self.raft_log.term_at(end.index) == end.term
 
 
 class CopySender:
     """Produces the frames that send a copy of the store to one server."""
 
-    def __init__(self, have: CopyPosition) -> None:
-        self._have = have
+    def __init__(self, position: CopyPosition) -> None:
+        self._position = position
         self._parts: Iterator[bytes] | None = None
 
     @property
     def last_sent(self) -> log.Position:
         """Return the position of the last log entry that was sent to the receiving server."""
-        return self._have.end
+        return self._position.end
 
     def next_frame(self, source: Source) -> Frame | None:
         """Return the next frame to send to the server that is copying the store, or None if its copy is up to date."""
@@ -96,20 +97,20 @@ class CopySender:
             if not data:
                 self._parts = None
             return StateChunk(data)
-        if self._have.members != source.members or not source.can_resume_from(self._have.end):
+        if self._position.members != source.members or not source.can_resume_from(self._position.end):
             return self._begin(source)
-        following = source.held.batch(self._have.end.index + 1, BATCH_BYTES, BATCH_ENTRIES)
+        following = source.raft_log.batch(self._position.end.index + 1, BATCH_BYTES, BATCH_ENTRIES)
         entries = tuple(entry for entry in following if entry.index <= source.applied)
         if not entries:
             return None
-        self._have = CopyPosition(source.members, entries[-1].position)
+        self._position = CopyPosition(source.members, entries[-1].position)
         return Entries(entries, source.applied)
 
     def _begin(self, source: Source) -> BeginState:
-        term = source.held.term_at(source.applied)
+        term = source.raft_log.term_at(source.applied)
         assert term is not None, "the log must contain the last applied entry"
         end = log.Position(source.applied, term)
-        self._have, self._parts = CopyPosition(source.members, end), image.encode(source.state)
+        self._position, self._parts = CopyPosition(source.members, end), image.encode(source.state)
         return BeginState(source.members, end)
 
 
@@ -118,7 +119,7 @@ class CopyReceiver:
 
     def __init__(self) -> None:
         self.state: mvcc.State | None = None
-        self.have = CopyPosition()
+        self.position = CopyPosition()
         self.behind = 0
         """The number of log entries by which this copy of the store lags behind the sender."""
         self._begun: BeginState | None = None
@@ -137,20 +138,20 @@ class CopyReceiver:
         """
         match frame:
             case BeginState():
-                self._begun, self._parts, self.state, self.have = frame, [], None, CopyPosition()
+                self._begun, self._parts, self.state, self.position = frame, [], None, CopyPosition()
             case StateChunk(data) if self._begun is not None:
                 if data:
                     self._parts.append(data)
                     return
                 self.state = image.decode(self._parts)
-                self.have, self._begun, self._parts = (
+                self.position, self._begun, self._parts = (
                     CopyPosition(self._begun.members, self._begun.end),
                     None,
                     [],
                 )
             case Entries(entries, last) if self.state is not None:
                 self._apply(self.state, entries)
-                self.behind = max(last - self.have.end.index, 0)
+                self.behind = max(last - self.position.end.index, 0)
             case _:
                 raise errors.ProtocolError(
                     "the sender violated the protocol for copying the store: data arrived before the start message"
@@ -158,13 +159,13 @@ class CopyReceiver:
 
     def _apply(self, state: mvcc.State, entries: tuple[log.Entry, ...]) -> None:
         for entry in entries:
-            if entry.index != self.have.end.index + 1:
+            if entry.index != self.position.end.index + 1:
                 raise errors.ProtocolError(
-                    f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry {self.have.end.index}"
+                    f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry {self.position.end.index}"
                 )
             if entry.kind == log.COMMAND:
                 state, _result = mvcc.apply(state, commands.decode_committed(entry.index, entry.data))
-            self.have = CopyPosition(self.have.members, entry.position)
+            self.position = CopyPosition(self.position.members, entry.position)
         self.state = state
 
 

@@ -27,15 +27,15 @@ HEARTBEAT_S: Final = 0.15
 # Election timeout (five heartbeats): how long a member waits without a leader before it starts an election.
 ELECTION_S: Final = 0.75
 QUORUM_S: Final = 1.5  # a leader steps down if no majority has responded for this long
-TERMS_APART: Final = 1000
+MAX_TERM_STEP: Final = 1000
 # Extra election timeouts that a member with a full disk waits, so that others campaign first.
-FULL_WAITS: Final = 2.0
+FULL_DISK_TIMEOUTS: Final = 2.0
 _POSITION: Final = operator.attrgetter("position")
 
 
 class RaftState(enum.Enum):
     FOLLOWER = "follower"
-    ASKING = "asking"  # pre-candidate: requests pre-votes without incrementing the term
+    PRE_CANDIDATE = "pre_candidate"  # requests pre-votes without incrementing the term
     CANDIDATE = "candidate"
     LEADER = "leader"
 
@@ -47,30 +47,30 @@ class Core:
         self,
         member: str,
         members: Sequence[str],
-        held: log.Log,
-        office: tuple[int, str | None],
+        raft_log: log.Log,
+        hard_state: tuple[int, str | None],
         jitter: Callable[[], float],
     ) -> None:
-        """Create the Raft state machine for one member. `held` is the member's log, and `office` is the pair (term,
+        """Create the Raft state machine for one member. `raft_log` is the member's log, and `hard_state` is the pair (term,
         vote) from its disk. `jitter` returns random numbers in [0, 1) for the election timeouts.
         """
         assert member in members, "the member must be listed in its own group"
         self.member = member
         self._others = tuple(other for other in members if other != member)
         self._majority = len(members) // 2 + 1
-        self.log = held
-        self.term, self._vote = office
+        self.log = raft_log
+        self.term, self._voted_for = hard_state
         self._jitter = jitter
         self.raft_state = RaftState.FOLLOWER
         self.leader: str | None = None
-        self.commit = held.prev.index
-        self.known = held.prev.index
+        self.commit = raft_log.prev.index
+        self.persisted_commit = raft_log.prev.index
         """The commit index recorded on disk. The caller sets it before `start`."""
-        self.votes = True
+        self.may_vote = True
         """Whether the member may vote. It is False while it catches up after losing entries. The caller sets it
         before `start`.
         """
-        self.owed: log.Position | None = None
+        self.lost_position: log.Position | None = None
         """The position that this member's log had reached before it lost entries. While the member is catching
         up, it may still vote for a candidate whose log reaches that position.
         """
@@ -78,14 +78,14 @@ class Core:
         """Whether this member's disk is full. A member with a full disk is the leader only if no other member can
         lead.
         """
-        self.greeted: set[str] = set()
-        """The members that sent a summary of their log (`Claim`) when they connected."""
-        self.apart: dict[str, log.Position] = {}
+        self.members_with_summary: set[str] = set()
+        """The members that sent a summary of their log (`LogSummary`) when they connected."""
+        self.conflicting_members: dict[str, log.Position] = {}
         """The members whose log conflicts with an entry that this member has committed, each with the position of
         the conflict. Messages from these members are ignored.
         """
-        self.lead: leadership.LeaderState | None = None
-        self._granted: dict[str, bool] = {}
+        self.leader_state: leadership.LeaderState | None = None
+        self._votes_granted: dict[str, bool] = {}
         self._last_leader_contact = float("-inf")
         self.deadline = float("-inf") if not self._others else float("inf")
         """The time at which the next `Tick` is due. The first `Tick` starts the timers."""
@@ -97,147 +97,160 @@ class Core:
             # pre-vote. Otherwise, the group elects a leader without delay.
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
 
-    def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
+    def handle(self, event: messages.Input, now: float) -> tuple[messages.Output, ...]:
         """Pass one input to the Raft state machine, and return the outputs that the caller must carry out."""
-        return tuple(_HANDLERS[type(given)](self, given, now))
+        return tuple(_HANDLERS[type(event)](self, event, now))
 
     # Time.
 
-    def _on_tick(self, _given: messages.Tick, now: float) -> list[messages.Output]:
+    def _on_tick(self, _event: messages.Tick, now: float) -> list[messages.Output]:
         if now < self.deadline:
             return []
-        if self.lead is None:
+        if self.leader_state is None:
             return self._start_pre_vote(now)
-        if not self.lead.has_quorum(now - QUORUM_S):
+        if not self.leader_state.has_quorum(now - QUORUM_S):
             return self._become_follower(self.term, None, now)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
-        return [*self.lead.heartbeat(self.commit), *self._transfer_lead_if_disk_full(now)]
+        return [*self.leader_state.heartbeat(self.commit), *self._transfer_leadership_if_disk_full(now)]
 
     def _reset_election_timer(self, now: float) -> None:
-        self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_WAITS * self.full)
+        self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_DISK_TIMEOUTS * self.full)
 
     # Full disks.
 
     def _on_disk_space(self, event: messages.DiskSpaceChanged, now: float) -> list[messages.Output]:
         self.full = event.full
-        return self._transfer_lead_if_disk_full(now)
+        return self._transfer_leadership_if_disk_full(now)
 
-    def _transfer_lead_if_disk_full(self, now: float) -> list[messages.Output]:
+    def _transfer_leadership_if_disk_full(self, now: float) -> list[messages.Output]:
         """Hand leadership to a member with free space if this leader's disk is full."""
         transferee = self.pick_transferee(now)
-        return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
+        return [] if transferee is None else [messages.Send(transferee, messages.TimeoutNow(self.term))]
 
     def pick_transferee(self, now: float) -> str | None:
         """Return the member that should take over leadership because this leader's disk is full, or None."""
         return (
-            self.lead.pick_member_with_space(now - QUORUM_S) if self.lead is not None and self.full else None
+            self.leader_state.pick_member_with_space(now - QUORUM_S)
+            if self.leader_state is not None and self.full
+            else None
         )
 
     def is_quorum_disk_full(self, now: float) -> bool:
         """Return whether this member is the leader and cannot commit anything because too many members have a full
         disk.
         """
-        return self.lead is not None and self.lead.is_quorum_disk_full(now - QUORUM_S, own=self.full)
+        return self.leader_state is not None and self.leader_state.is_quorum_disk_full(
+            now - QUORUM_S, is_leader_full=self.full
+        )
 
     # Elections.
 
     def _start_pre_vote(self, now: float) -> list[messages.Output]:
-        if not self.votes:
+        if not self.may_vote:
             self._reset_election_timer(now)
             return self._set_leader(None)
-        self._granted = {self.member: True}
+        self._votes_granted = {self.member: True}
         outputs = self._set_leader(None)
         if not self._others:
             return outputs + self._campaign(now)
-        self.raft_state = RaftState.ASKING
+        self.raft_state = RaftState.PRE_CANDIDATE
         self._reset_election_timer(now)
-        ask = messages.VoteRequest(self.term + 1, self.log.last, pre=True)
-        return outputs + [messages.Send(other, ask) for other in self._others]
+        request = messages.VoteRequest(self.term + 1, self.log.last, pre=True)
+        return outputs + [messages.Send(other, request) for other in self._others]
 
-    def _campaign(self, now: float, *, bidden: bool = False) -> list[messages.Output]:
+    def _campaign(self, now: float, *, is_transfer: bool = False) -> list[messages.Output]:
         self.raft_state = RaftState.CANDIDATE
         # The term grows by a random step. Two groups that started from copies of the same disks must not use the same
         # term number, or their different logs would appear to match.
-        self.term, self._vote = self.term + 1 + int(self._jitter() * 1e6) % TERMS_APART, self.member
-        self._granted = {self.member: True}
+        self.term, self._voted_for = self.term + 1 + int(self._jitter() * 1e6) % MAX_TERM_STEP, self.member
+        self._votes_granted = {self.member: True}
         self._reset_election_timer(now)
-        outputs: list[messages.Output] = [messages.Persist(self.term, self._vote)]
+        outputs: list[messages.Output] = [messages.Persist(self.term, self._voted_for)]
         if not self._others:
             return outputs + self._become_leader(now)
-        ask = messages.VoteRequest(self.term, self.log.last, bidden=bidden)
-        return outputs + [messages.Send(other, ask) for other in self._others]
+        request = messages.VoteRequest(self.term, self.log.last, is_transfer=is_transfer)
+        return outputs + [messages.Send(other, request) for other in self._others]
 
-    def _on_timeout_now(self, sender: str, sent: messages.Succeed, now: float) -> list[messages.Output]:
-        outputs = self._accept_leader(sender, sent.term, now)
+    def _on_timeout_now(self, sender: str, message: messages.TimeoutNow, now: float) -> list[messages.Output]:
+        outputs = self._accept_leader(sender, message.term, now)
         if outputs is None:
             return []
-        if not self.votes:
+        if not self.may_vote:
             return outputs
-        return [*outputs, *self._set_leader(None), *self._campaign(now, bidden=True)]
+        return [*outputs, *self._set_leader(None), *self._campaign(now, is_transfer=True)]
 
     def _become_leader(self, now: float) -> list[messages.Output]:
         self.raft_state, self.leader = RaftState.LEADER, self.member
-        self.lead = leadership.LeaderState(self._others, self.log, self.term, now)
-        self.lead.greeted = self.greeted
-        for member, conflict in self.apart.items():
-            self.lead.record_conflict(member, conflict.index)
+        self.leader_state = leadership.LeaderState(self._others, self.log, self.term, now)
+        self.leader_state.members_with_summary = self.members_with_summary
+        for member, conflict in self.conflicting_members.items():
+            self.leader_state.record_conflict(member, conflict.index)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
         # A leader commits only entries of its own term by counting replicas, and reads wait for such an entry.
-        opening = log.Entry(self.log.last_index + 1, self.term, log.NOOP, b"")
-        beats = self.lead.heartbeat(self.commit)
-        self.log.append((opening,))
-        persist = messages.Persist(self.term, self._vote, entries=(opening,))
-        return [messages.LeaderChanged(self.term, self.leader, leading=True), persist, *beats]
+        noop = log.Entry(self.log.last_index + 1, self.term, log.NOOP, b"")
+        heartbeats = self.leader_state.heartbeat(self.commit)
+        self.log.append((noop,))
+        persist = messages.Persist(self.term, self._voted_for, entries=(noop,))
+        return [messages.LeaderChanged(self.term, self.leader, leading=True), persist, *heartbeats]
 
-    def _on_vote_request(self, sender: str, ask: messages.VoteRequest, now: float) -> list[messages.Output]:
-        if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
+    def _on_vote_request(
+        self, sender: str, request: messages.VoteRequest, now: float
+    ) -> list[messages.Output]:
+        if request.term > self.term and self._has_live_leader(now) and not request.is_transfer:
             return []  # a reconnecting member must not disrupt a leader that still reaches the others
-        current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last_index)
-        owed = self.owed is not None and (ask.last.term, ask.last.index) >= (
-            self.owed.term,
-            self.owed.index,
+        is_up_to_date = (request.last.term, request.last.index) >= (self.log.last.term, self.log.last_index)
+        covers_lost_entries = self.lost_position is not None and (request.last.term, request.last.index) >= (
+            self.lost_position.term,
+            self.lost_position.index,
         )
-        current = current and (self.votes or owed)
-        if ask.pre:
-            granted = ask.term > self.term and current
-            answer = messages.VoteResponse(ask.term if granted else self.term, granted, pre=True)
-            return [messages.Send(sender, answer)]
-        outputs = self._become_follower(ask.term, None, now) if ask.term > self.term else []
-        granted = ask.term == self.term and current and self._vote in (None, sender) and self.lead is None
-        if granted and self._vote is None:
-            self._vote = sender
-            outputs.append(messages.Persist(self.term, self._vote))
+        is_up_to_date = is_up_to_date and (self.may_vote or covers_lost_entries)
+        if request.pre:
+            granted = request.term > self.term and is_up_to_date
+            response = messages.VoteResponse(request.term if granted else self.term, granted, pre=True)
+            return [messages.Send(sender, response)]
+        outputs = self._become_follower(request.term, None, now) if request.term > self.term else []
+        granted = (
+            request.term == self.term
+            and is_up_to_date
+            and self._voted_for in (None, sender)
+            and self.leader_state is None
+        )
+        if granted and self._voted_for is None:
+            self._voted_for = sender
+            outputs.append(messages.Persist(self.term, self._voted_for))
         if granted:
             self._reset_election_timer(now)
         return [*outputs, messages.Send(sender, messages.VoteResponse(self.term, granted))]
 
     def _has_live_leader(self, now: float) -> bool:
-        return self.lead is not None or (
+        return self.leader_state is not None or (
             self.leader is not None and now < self._last_leader_contact + ELECTION_S
         )
 
     def _on_vote_response(
-        self, sender: str, answer: messages.VoteResponse, now: float
+        self, sender: str, response: messages.VoteResponse, now: float
     ) -> list[messages.Output]:
-        if not answer.granted and answer.term > self.term:
-            return self._become_follower(answer.term, None, now)
+        if not response.granted and response.term > self.term:
+            return self._become_follower(response.term, None, now)
         is_expected = (
-            self.raft_state is RaftState.ASKING and answer.pre and answer.term == self.term + 1
-        ) or (self.raft_state is RaftState.CANDIDATE and not answer.pre and answer.term == self.term)
-        if not (is_expected and answer.granted):
+            self.raft_state is RaftState.PRE_CANDIDATE and response.pre and response.term == self.term + 1
+        ) or (self.raft_state is RaftState.CANDIDATE and not response.pre and response.term == self.term)
+        if not (is_expected and response.granted):
             return []
-        self._granted[sender] = True
-        if len(self._granted) < self._majority:
+        self._votes_granted[sender] = True
+        if len(self._votes_granted) < self._majority:
             return []
-        return self._campaign(now) if answer.pre else self._become_leader(now)
+        return self._campaign(now) if response.pre else self._become_leader(now)
 
     def _become_follower(self, term: int, leader: str | None, now: float) -> list[messages.Output]:
         """Become or remain a follower of `leader` in `term`."""
-        outputs: list[messages.Output] = self.lead.decline_read_barriers() if self.lead else []
+        outputs: list[messages.Output] = (
+            self.leader_state.decline_read_barriers() if self.leader_state else []
+        )
         if term > self.term:
-            self.term, self._vote = term, None
-            outputs.append(messages.Persist(self.term, self._vote))
-        self.lead = None
+            self.term, self._voted_for = term, None
+            outputs.append(messages.Persist(self.term, self._voted_for))
+        self.leader_state = None
         self.raft_state = RaftState.FOLLOWER
         self._reset_election_timer(now)
         return outputs + self._set_leader(leader)
@@ -250,7 +263,7 @@ class Core:
     # Follower.
 
     def _on_message(self, event: messages.Received, now: float) -> list[messages.Output]:
-        if event.sender not in self._others or event.sender in self.apart:
+        if event.sender not in self._others or event.sender in self.conflicting_members:
             return []
         return _MESSAGES[type(event.message)](self, event.sender, event.message, now)
 
@@ -260,18 +273,20 @@ class Core:
         """
         if term < self.term:
             return None
-        assert not (term == self.term and self.lead), "a term must not have two leaders"
+        assert not (term == self.term and self.leader_state), "a term must not have two leaders"
         self._last_leader_contact = now
         if term == self.term and self.leader == sender and self.raft_state is RaftState.FOLLOWER:
             self._reset_election_timer(now)
             return []
         return self._become_follower(term, sender, now)
 
-    def _on_append(self, sender: str, sent: messages.AppendEntries, now: float) -> list[messages.Output]:
-        outputs = self._accept_leader(sender, sent.term, now)
+    def _on_append_entries(
+        self, sender: str, message: messages.AppendEntries, now: float
+    ) -> list[messages.Output]:
+        outputs = self._accept_leader(sender, message.term, now)
         if outputs is None:
             return [self._append_response(sender, success=False)]
-        prev, entries = sent.prev, sent.entries
+        prev, entries = message.prev, message.entries
         if self._conflicts_with_committed(sender, prev, entries):
             return outputs  # no response, so the sender sends nothing more and the log is not truncated
         if prev.index < self.log.prev.index:
@@ -282,14 +297,14 @@ class Core:
             index = min(self.log.last_index, max(prev.index - 1, 0))
             if self.log.term_at(prev.index) is not None:
                 index = self.commit
-            return [*outputs, self._append_response(sender, index, sent.round, success=False)]
+            return [*outputs, self._append_response(sender, index, message.round, success=False)]
         outputs += self._append_entries(entries)
         last = prev.index + len(entries)
         # The leader waits for the response, so it goes out before this member applies entries.
         return [
             *outputs,
-            self._append_response(sender, last, sent.round),
-            *self._commit_to(min(sent.commit, last)),
+            self._append_response(sender, last, message.round),
+            *self._commit_to(min(message.commit, last)),
         ]
 
     def _append_response(
@@ -305,19 +320,19 @@ class Core:
         """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
         is a conflict, the sender's messages are ignored from now on.
         """
-        known = self._known_commit_index
-        if prev.index > known:
+        known_commit = self._known_commit_index
+        if prev.index > known_commit:
             return False
-        for position in (prev, *map(_POSITION, entries[: known - prev.index])):
+        for position in (prev, *map(_POSITION, entries[: known_commit - prev.index])):
             if self.log.past_term(position.index) not in (None, position.term):
-                self.apart[sender] = position
+                self.conflicting_members[sender] = position
                 return True
         return False
 
     @property
     def _known_commit_index(self) -> int:
         """Return the highest index that this member knows to be committed."""
-        return min(max(self.commit, self.known), self.log.last_index)
+        return min(max(self.commit, self.persisted_commit), self.log.last_index)
 
     def _is_conflicting(self, position: log.Position) -> bool:
         local_term = self.log.past_term(position.index)
@@ -334,7 +349,9 @@ class Core:
         This member still has those entries, so it ignores the members that lost them. If the current leader also
         has the entries, this member does not count as isolated.
         """
-        return bool(self.apart) and (self.leader is None or self.leader in self.apart)
+        return bool(self.conflicting_members) and (
+            self.leader is None or self.leader in self.conflicting_members
+        )
 
     def is_missing(self, committed: log.Position) -> bool:
         """Return whether a committed entry is missing from this member's log. `committed` is the entry's position,
@@ -359,20 +376,22 @@ class Core:
         committed = self.log.prev if term is None else log.Position(self._known_commit_index, term)
         return messages.LogSummary(self.term, self.log.last_index, committed)
 
-    def _on_outdated(
-        self, sender: str, sent: messages.LostEntriesNotice, now: float
+    def _on_lost_entries(
+        self, sender: str, message: messages.LostEntriesNotice, now: float
     ) -> list[messages.Output]:
-        outputs = self._accept_leader(sender, sent.term, now)
+        outputs = self._accept_leader(sender, message.term, now)
         has_entry = (
-            self.log.past_term(sent.index) == sent.held if sent.held else self.log.last_index >= sent.index
+            self.log.past_term(message.index) == message.entry_term
+            if message.entry_term
+            else self.log.last_index >= message.index
         )
-        if outputs is None or not self.votes or has_entry:
+        if outputs is None or not self.may_vote or has_entry:
             return outputs or []
-        self.votes, self.owed = False, log.Position(sent.index, sent.term)
+        self.may_vote, self.lost_position = False, log.Position(message.index, message.term)
         return [*outputs, messages.CatchUp()]
 
-    def _on_caught_up(self, _given: messages.CaughtUp, _now: float) -> list[messages.Output]:
-        self.votes = True
+    def _on_caught_up(self, _event: messages.CaughtUp, _now: float) -> list[messages.Output]:
+        self.may_vote = True
         return []
 
     def _append_entries(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
@@ -395,21 +414,21 @@ class Core:
             self.log.truncate_from(added[0].index)
             cut = self.log.last
         self.log.append(added)
-        return [messages.Persist(self.term, self._vote, cut, added)]
+        return [messages.Persist(self.term, self._voted_for, cut, added)]
 
     def _on_install_snapshot(
-        self, sender: str, piece: messages.InstallSnapshot, now: float
+        self, sender: str, chunk: messages.InstallSnapshot, now: float
     ) -> list[messages.Output]:
-        outputs = self._accept_leader(sender, piece.term, now)
+        outputs = self._accept_leader(sender, chunk.term, now)
         if outputs is None:
             return [self._append_response(sender, success=False)]
-        if piece.end.index <= max(self.commit, self.known) and self._conflicts_with_committed(
-            sender, piece.end, ()
+        if chunk.end.index <= max(self.commit, self.persisted_commit) and self._conflicts_with_committed(
+            sender, chunk.end, ()
         ):
             return outputs
-        if piece.end.index <= self.commit:
-            return [*outputs, self._append_response(sender, piece.end.index)]
-        return [*outputs, messages.SaveChunk(sender, piece)]
+        if chunk.end.index <= self.commit:
+            return [*outputs, self._append_response(sender, chunk.end.index)]
+        return [*outputs, messages.SaveChunk(sender, chunk)]
 
     def would_discard_committed(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
         """Return whether a leader's snapshot conflicts with this member's committed entries. Installing such a
@@ -437,86 +456,96 @@ class Core:
     # Leader.
 
     def _on_propose(self, event: messages.Propose, _now: float) -> list[messages.Output]:
-        if self.lead is None:
+        if self.leader_state is None:
             return [messages.Declined(ticket) for ticket, _data in event.items]
         term, entries, accepted = self.term, [], []
         for index, (ticket, data) in enumerate(event.items, self.log.last_index + 1):
             entries.append(log.Entry(index, term, log.COMMAND, data))
             accepted.append(messages.Accepted(ticket, log.Position(index, term)))
         self.log.append(entries)
-        persist = messages.Persist(term, self._vote, entries=tuple(entries))
-        return [persist, *accepted, *self.lead.replicate(self.commit)]
+        persist = messages.Persist(term, self._voted_for, entries=tuple(entries))
+        return [persist, *accepted, *self.leader_state.replicate(self.commit)]
 
     def _on_read(self, event: messages.Read, _now: float) -> list[messages.Output]:
-        if self.lead is None:
+        if self.leader_state is None:
             return [messages.Declined(event.ticket)]
         return [
-            *self.lead.start_read_barrier(event.ticket, self.commit),
-            *self.lead.complete_read_barriers(self.commit),
+            *self.leader_state.start_read_barrier(event.ticket, self.commit),
+            *self.leader_state.complete_read_barriers(self.commit),
         ]
 
     def _on_persisted(self, event: messages.Persisted, _now: float) -> list[messages.Output]:
-        if self.lead is None or self.log.term_at(event.position.index) != event.position.term:
+        if self.leader_state is None or self.log.term_at(event.position.index) != event.position.term:
             return []
-        self.lead.on_persisted(event.position.index)
-        return [*self._advance_commit(self.lead), *self.lead.announce_commit(self.commit)]
+        self.leader_state.on_persisted(event.position.index)
+        return [*self._advance_commit(self.leader_state), *self.leader_state.announce_commit(self.commit)]
 
     def _on_append_response(
-        self, sender: str, answer: messages.AppendResponse, now: float
+        self, sender: str, response: messages.AppendResponse, now: float
     ) -> list[messages.Output]:
-        if answer.term > self.term:
-            return self._become_follower(answer.term, None, now)
-        if self.lead is None or answer.term < self.term:
+        if response.term > self.term:
+            return self._become_follower(response.term, None, now)
+        if self.leader_state is None or response.term < self.term:
             return []
-        outputs = self.lead.on_append_response(sender, answer, now, self.commit)
-        if answer.index > self.commit:
-            outputs += self._commit_to(self.lead.commit())
-        outputs += self.lead.complete_read_barriers(self.commit)
-        return [*outputs, *self.lead.replicate(self.commit), *self.lead.announce_commit(self.commit)]
+        outputs = self.leader_state.on_append_response(sender, response, now, self.commit)
+        if response.index > self.commit:
+            outputs += self._commit_to(self.leader_state.commit())
+        outputs += self.leader_state.complete_read_barriers(self.commit)
+        return [
+            *outputs,
+            *self.leader_state.replicate(self.commit),
+            *self.leader_state.announce_commit(self.commit),
+        ]
 
     def _on_install_response(
-        self, sender: str, answer: messages.InstallResponse, now: float
+        self, sender: str, response: messages.InstallResponse, now: float
     ) -> list[messages.Output]:
-        if answer.term > self.term:
-            return self._become_follower(answer.term, None, now)
-        if self.lead is None or answer.term < self.term:
+        if response.term > self.term:
+            return self._become_follower(response.term, None, now)
+        if self.leader_state is None or response.term < self.term:
             return []
-        return self.lead.on_install_response(sender, answer, now)
+        return self.leader_state.on_install_response(sender, response, now)
 
-    def _on_resign(self, event: messages.Resign, _now: float) -> list[messages.Output]:
-        transferee = None if self.lead is None else self.lead.pick_transferee(event.to)
-        return [] if transferee is None else [messages.Send(transferee, messages.Succeed(self.term))]
+    def _on_transfer_leadership(
+        self, event: messages.TransferLeadership, _now: float
+    ) -> list[messages.Output]:
+        transferee = None if self.leader_state is None else self.leader_state.pick_transferee(event.to)
+        return [] if transferee is None else [messages.Send(transferee, messages.TimeoutNow(self.term))]
 
-    def _advance_commit(self, lead: leadership.LeaderState) -> list[messages.Output]:
-        outputs = self._commit_to(lead.commit())
-        return [*outputs, *lead.complete_read_barriers(self.commit)]
+    def _advance_commit(self, leader_state: leadership.LeaderState) -> list[messages.Output]:
+        outputs = self._commit_to(leader_state.commit())
+        return [*outputs, *leader_state.complete_read_barriers(self.commit)]
 
     def _on_reconnected(self, event: messages.Reconnected, _now: float) -> list[messages.Output]:
-        if self.lead is None or event.member not in self.lead.others:
+        if self.leader_state is None or event.member not in self.leader_state.others:
             return []
-        return self.lead.restart_replication(event.member, self.commit)
+        return self.leader_state.restart_replication(event.member, self.commit)
 
     def _on_log_summary(self, event: messages.LogSummaryReceived, _now: float) -> list[messages.Output]:
-        peer_commit, before = event.claim.committed, self.apart.get(event.member)
-        self.greeted.add(event.member)
+        peer_commit, before = event.summary.committed, self.conflicting_members.get(event.member)
+        self.members_with_summary.add(event.member)
         if self._is_conflicting(peer_commit):
-            self.apart[event.member] = peer_commit
+            self.conflicting_members[event.member] = peer_commit
         elif before and (peer_commit.index < before.index or not self.is_missing(peer_commit)):
             # The peer has discarded its conflicting entries, or its log matches this one again.
-            del self.apart[event.member]
-        if self.lead is None or event.member not in self.lead.others:
+            del self.conflicting_members[event.member]
+        if self.leader_state is None or event.member not in self.leader_state.others:
             return []
-        if event.member in self.apart:
-            self.lead.record_conflict(event.member, self.apart[event.member].index)
+        if event.member in self.conflicting_members:
+            self.leader_state.record_conflict(event.member, self.conflicting_members[event.member].index)
             return []
-        if event.claim.term > self.term:
+        if event.summary.term > self.term:
             return []
-        return self.lead.on_log_summary(event.member, event.claim.last, self.commit)
+        return self.leader_state.on_log_summary(event.member, event.summary.last, self.commit)
 
     def _on_snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
-        assert event.keep <= self.commit, "a snapshot contains only committed entries"
-        keep = event.keep if self.lead is None else self.lead.compaction_limit(now - QUORUM_S, event.keep)
-        self.log.compact(max(keep, self.log.prev.index))
+        assert event.compact_index <= self.commit, "a snapshot contains only committed entries"
+        compact_index = (
+            event.compact_index
+            if self.leader_state is None
+            else self.leader_state.compaction_limit(now - QUORUM_S, event.compact_index)
+        )
+        self.log.compact(max(compact_index, self.log.prev.index))
         return []
 
 
@@ -529,7 +558,7 @@ _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list
     messages.Snapshotted: Core._on_snapshotted,  # noqa: SLF001
     messages.SnapshotInstalled: Core._on_snapshot_installed,  # noqa: SLF001
     messages.Reconnected: Core._on_reconnected,  # noqa: SLF001
-    messages.Resign: Core._on_resign,  # noqa: SLF001
+    messages.TransferLeadership: Core._on_transfer_leadership,  # noqa: SLF001
     messages.LogSummaryReceived: Core._on_log_summary,  # noqa: SLF001
     messages.CaughtUp: Core._on_caught_up,  # noqa: SLF001
     messages.DiskSpaceChanged: Core._on_disk_space,  # noqa: SLF001
@@ -540,10 +569,10 @@ _MESSAGES: Final[
 ] = {
     messages.VoteRequest: Core._on_vote_request,  # noqa: SLF001
     messages.VoteResponse: Core._on_vote_response,  # noqa: SLF001
-    messages.AppendEntries: Core._on_append,  # noqa: SLF001
+    messages.AppendEntries: Core._on_append_entries,  # noqa: SLF001
     messages.AppendResponse: Core._on_append_response,  # noqa: SLF001
     messages.InstallSnapshot: Core._on_install_snapshot,  # noqa: SLF001
     messages.InstallResponse: Core._on_install_response,  # noqa: SLF001
-    messages.Succeed: Core._on_timeout_now,  # noqa: SLF001
-    messages.LostEntriesNotice: Core._on_outdated,  # noqa: SLF001
+    messages.TimeoutNow: Core._on_timeout_now,  # noqa: SLF001
+    messages.LostEntriesNotice: Core._on_lost_entries,  # noqa: SLF001
 }

@@ -24,7 +24,7 @@ class Levels:
 
     def __init__(self, others: Iterable[str], now: float) -> None:
         self._others = tuple(others)
-        self._linked: dict[str, int] = {}
+        self._connected: dict[str, int] = {}
         """The level that each member reported on its current connection."""
         self._last: dict[str, int] = {}
         """The level that each member reported most recently, even if it has disconnected since."""
@@ -38,9 +38,9 @@ class Levels:
         disconnected.
         """
         if level is None:
-            self._linked.pop(member, None)
+            self._connected.pop(member, None)
             return
-        self._linked[member] = self._last[member] = level
+        self._connected[member] = self._last[member] = level
         if all(other in self._last for other in self._others):
             common = min((commands.LEVEL, *self._last.values()))
             self._since = {common: self._since.get(common, now)}
@@ -48,22 +48,22 @@ class Levels:
     @property
     def common_level(self) -> int:
         """Return the highest level that all members support, or 0 if a member has not reported its level."""
-        if any(other not in self._linked for other in self._others):
+        if any(other not in self._connected for other in self._others):
             return 0
-        return min((commands.LEVEL, *self._linked.values()))
+        return min((commands.LEVEL, *self._connected.values()))
 
-    def next_upgrade_at(self, present: int) -> float | None:
+    def next_upgrade_at(self, current_level: int) -> float | None:
         """Return the time of the Raft group's next automatic upgrade, or None if no upgrade is pending. An upgrade
-        counts only if older versions do not support the new feature level. `present` is the group's current level.
+        counts only if older versions do not support the new feature level. `current_level` is the group's current level.
         """
         common = self.common_level
-        return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None
+        return self._since[common] + RISE_AFTER_S if common > max(current_level, commands.RELEASED) else None
 
-    def due_upgrade(self, present: int, now: float) -> commands.RaiseLevel | None:
+    def due_upgrade(self, current_level: int, now: float) -> commands.RaiseLevel | None:
         """If an upgrade of the Raft group's feature level is due, return the command that the leader should
-        propose. Otherwise return None. `present` is the group's current level.
+        propose. Otherwise return None. `current_level` is the group's current level.
         """
-        common, upgrade_at = self.common_level, self.next_upgrade_at(present)
+        common, upgrade_at = self.common_level, self.next_upgrade_at(current_level)
         if upgrade_at is not None and now < upgrade_at:
             common = commands.RELEASED
-        return commands.RaiseLevel(common) if common > present else None
+        return commands.RaiseLevel(common) if common > current_level else None

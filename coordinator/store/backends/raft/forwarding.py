@@ -24,16 +24,18 @@ from coordinator.store.backends.raft import (
     transport,
 )
 
-SERVED: Final = 1024  # limit on pending requests from other members; the sender retries any that are declined
+MAX_PENDING_REQUESTS: Final = (
+    1024  # limit on pending requests from other members; the sender retries any that are declined
+)
 # The first request number is random, and small enough that increments never exceed 64 bits.
 TICKET_BYTES: Final = 6
-LEAD_COMMANDS: Final = 200
-LEAD_S: Final = 2.0
+TRANSFER_COMMANDS: Final = 200
+TRANSFER_AFTER_S: Final = 2.0
 """How long one member must be the only source of commands before Raft leadership is handed to it. Such a member
 runs next to the active coordinator, so making that member the Raft leader saves a round trip per command.
 """
 _NO_SPACE: Final = "no_space"
-_ROOM: Final = "free some disk space; the store will resume automatically"
+_NO_SPACE_HINT: Final = "free some disk space; the store will resume automatically"
 
 T = TypeVar("T")
 
@@ -43,8 +45,8 @@ class Forwarder:
     implements `transport.Events`.
     """
 
-    def __init__(self, running: member.Member, random: effects.Random) -> None:
-        self._member = running
+    def __init__(self, raft_member: member.Member, random: effects.Random) -> None:
+        self._member = raft_member
         self._links: transport.Transport | None = None
         # A random start: a leader may still answer requests from before this member's restart.
         self._tickets = int(random.token(TICKET_BYTES), 16)
@@ -56,7 +58,7 @@ class Forwarder:
     def attach(self, links: transport.Transport) -> None:
         self._links = links
         self._member.attach(links, self.on_leader_changed, self.catch_up)
-        if not self._member.core.votes:
+        if not self._member.core.may_vote:
             self.catch_up()
 
     async def execute(self, data: bytes) -> mvcc.Result:
@@ -65,7 +67,7 @@ class Forwarder:
         Raises `NoQuorumError`, `NoSpaceError` or `OverwrittenError` if the command was not applied, and
         `OutcomeUnknownError` if it may have been applied.
         """
-        if self._member.core.lead is not None:
+        if self._member.core.leader_state is not None:
             self._origin.record_command("")
             proposal = await self._member.propose(data)
             await proposal.accepted
@@ -77,20 +79,22 @@ class Forwarder:
         self._proposed[ticket] = (leader, future)
         links.send(leader, messages.Forward(ticket, data))
         try:
-            answer = await future
+            response = await future
         finally:
             self._proposed.pop(ticket, None)
-        if answer.position is None:
-            if answer.reason == _NO_SPACE:
-                raise errors.NoSpaceError(answer.detail or "the store leader's disk is full", hint=_ROOM)
+        if response.position is None:
+            if response.reason == _NO_SPACE:
+                raise errors.NoSpaceError(
+                    response.detail or "the store leader's disk is full", hint=_NO_SPACE_HINT
+                )
             raise errors.NoQuorumError("the store currently has no leader")
-        return await self._member.result_at(answer.position)
+        return await self._member.result_at(response.position)
 
     async def barrier(self) -> None:
         """Wait until the local state contains every write that was acknowledged before this call. Raises
         `NoQuorumError` if no leader with a majority can confirm that the state is current.
         """
-        if self._member.core.lead is not None:
+        if self._member.core.leader_state is not None:
             if not await self._member.barrier():
                 raise errors.NoQuorumError("the store's leader lost contact with a majority of the members")
             return
@@ -101,19 +105,19 @@ class Forwarder:
         self._requests[ticket] = (leader, future)
         links.send(leader, messages.ReadIndexRequest(ticket))
         try:
-            answer = await future
+            response = await future
         except pending.OutcomeUnknownError as error:
             raise errors.NoQuorumError("lost contact with the store's leader") from error
         finally:
             self._requests.pop(ticket, None)
-        if answer.index is None:
+        if response.index is None:
             raise errors.NoQuorumError("the store currently has no leader")
-        await self._member.wait_applied(answer.index)
+        await self._member.wait_applied(response.index)
 
     @property
     def read_timeout_error(self) -> errors.NoQuorumError:
         """Return the error to raise when a read times out while it waits for confirmation from the Raft leader."""
-        return self._member.room.read_timeout_error
+        return self._member.disk_space.read_timeout_error
 
     # Events from the peer connections.
 
@@ -130,7 +134,9 @@ class Forwarder:
             case messages.ReadIndexRequest():
                 self._member.sender.record_forwarding(sender)
                 self._serve(
-                    self._ask_for(sender, frame), sender, messages.ReadIndexResponse(frame.ticket, None)
+                    self._read_index_for(sender, frame),
+                    sender,
+                    messages.ReadIndexResponse(frame.ticket, None),
                 )
             case messages.ForwardResponse():
                 _resolve(self._proposed, sender, frame.ticket, frame)
@@ -154,8 +160,8 @@ class Forwarder:
     def log_summary(self) -> messages.LogSummary:
         return self._member.core.log_summary()
 
-    def on_log_summary(self, other: str, claim: messages.LogSummary) -> None:
-        self._member.on_log_summary(other, claim)
+    def on_log_summary(self, other: str, summary: messages.LogSummary) -> None:
+        self._member.on_log_summary(other, summary)
 
     def catch_up(self) -> None:
         """Start catching up after the member's disk lost entries. The member may vote again when it has those
@@ -164,9 +170,9 @@ class Forwarder:
         self._spawn(self._catch_up())
 
     async def _catch_up(self) -> None:
-        await self._member.record_catch_up(over=False)
+        await self._member.record_catch_up(caught_up=False)
         await catching_up.wait_until_caught_up(self.barrier)
-        await self._member.record_catch_up(over=True)
+        await self._member.record_catch_up(caught_up=True)
 
     def on_leader_changed(self) -> None:
         """Handle a change of the Raft leader: fail the pending requests, and forget which member has sent the
@@ -206,7 +212,7 @@ class Forwarder:
     # Requests from other members.
 
     def _serve(self, act: Coroutine[object, object, None], sender: str, busy: messages.Frame) -> None:
-        if len(self._tasks) >= SERVED:
+        if len(self._tasks) >= MAX_PENDING_REQUESTS:
             act.close()
             self._reply(sender, busy)
             return
@@ -236,7 +242,7 @@ class Forwarder:
                 await self._member.wait_applied(position.index)
                 self._member.transfer_leadership(sender)
 
-    async def _ask_for(self, sender: str, request: messages.ReadIndexRequest) -> None:
+    async def _read_index_for(self, sender: str, request: messages.ReadIndexRequest) -> None:
         index: int | None = None
         try:
             if await self._member.barrier():
@@ -269,15 +275,15 @@ class _OriginTracker:
         if member != self._member:
             self._member, self._count, self._since = member, 0, now
         self._count += 1
-        return bool(member) and self._count >= LEAD_COMMANDS and now - self._since >= LEAD_S
+        return bool(member) and self._count >= TRANSFER_COMMANDS and now - self._since >= TRANSFER_AFTER_S
 
 
 def _resolve(
-    waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, answer: T
+    waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, response: T
 ) -> None:
-    """Deliver the response `answer` to the caller that sent request number `ticket`. The response is ignored if the
+    """Deliver the response `response` to the caller that sent request number `ticket`. The response is ignored if the
     request was not addressed to `sender`.
     """
     recipient, future = waiting.get(ticket, ("", None))
     if future is not None and recipient == sender and not future.done():
-        future.set_result(answer)
+        future.set_result(response)

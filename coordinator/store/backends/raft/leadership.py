@@ -20,11 +20,12 @@ from typing import Final
 import msgspec
 
 from coordinator.store.backends.raft import log, messages
+from coordinator.support import renamed_fields
 
 APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then share one sync on the follower
 APPEND_ENTRIES: Final = 512
 MAX_IN_FLIGHT: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
-STALLED_BEATS: Final = 20  # number of unanswered heartbeats after which in-flight appends count as lost
+STALLED_HEARTBEATS: Final = 20  # in-flight appends count as lost after this many unanswered heartbeats
 FULL: Final = "its disk is full"
 _DATA: Final = operator.attrgetter("data")
 _IS_FULL: Final = operator.attrgetter("full")
@@ -38,35 +39,35 @@ class ReplicationMode(enum.Enum):
     SNAPSHOT = "snapshot"  # the entries that the follower needs have been compacted
 
 
-class Progress(msgspec.Struct):
+class Progress(msgspec.Struct, metaclass=renamed_fields.RenamedFields):
     """The leader's view of one follower's replication progress."""
 
     next: int
-    heard: float
+    last_contact: float
     match: int = 0
     mode: ReplicationMode = ReplicationMode.PROBE
-    under_way: int = 0
-    beats: int = 0
+    in_flight: int = 0
+    stalled_heartbeats: int = 0
     """The number of heartbeats since the member last made progress."""
     round: int = 0
     commit_sent: int = 0
     """The last commit index that was sent to the member."""
-    relapsed: int = 0
+    lost_index: int = 0
     """If the member has reconnected without entries that it had acknowledged, the highest index that it had
     acknowledged. Otherwise 0.
     """
-    denied: int = 0
+    loss_check_round: int = 0
     """If the follower seems to have lost acknowledged entries, the heartbeat round that was started to confirm the
     loss. Otherwise 0. Responses to earlier rounds may be stale, and do not count as confirmation.
     """
-    parted: int = 0
+    conflict_index: int = 0
     """The index at which the follower's log conflicts with an entry that the leader has committed, or 0 if there is
     no conflict.
     """
     full: bool = False
     """Whether the member's last response reported a full disk."""
-    piece_offset: int = -1
-    piece_end: log.Position | None = None
+    snapshot_offset: int = -1
+    snapshot_end: log.Position | None = None
 
     @property
     def disk_note(self) -> str:
@@ -74,9 +75,9 @@ class Progress(msgspec.Struct):
         there are none.
         """
         notes = [FULL] if self.full else []
-        if self.relapsed:
+        if self.lost_index:
             notes.append("reconnected with an outdated disk")
-        if self.match < self.relapsed:
+        if self.match < self.lost_index:
             notes.append("has no vote until it has caught up")
         return ", ".join(notes)
 
@@ -89,47 +90,47 @@ class _Barrier(msgspec.Struct, frozen=True):
 class LeaderState:
     """The leader's state during one term."""
 
-    def __init__(self, others: Sequence[str], held: log.Log, term: int, now: float) -> None:
-        self._log = held
+    def __init__(self, others: Sequence[str], raft_log: log.Log, term: int, now: float) -> None:
+        self._log = raft_log
         self._term = term
         self._majority_size = (len(others) + 1) // 2 + 1
-        self._own = 0
+        self._persisted_index = 0
         self._round = 0
-        self._confirmed = 0
+        self._confirmed_round = 0
         self._barriers: list[_Barrier] = []
-        self.others = {member: Progress(held.last.index + 1, now) for member in others}
-        self.greeted: Collection[str] = ()
-        """The members whose version understands the `Outdated` message, which tells a member that it has lost
+        self.others = {member: Progress(raft_log.last.index + 1, now) for member in others}
+        self.members_with_summary: Collection[str] = ()
+        """The members whose version understands the `LostEntriesNotice` message, which tells a member that it has lost
         entries.
         """
 
     def on_persisted(self, index: int) -> None:
-        self._own = max(self._own, index)
+        self._persisted_index = max(self._persisted_index, index)
 
     def commit(self) -> int:
         """Return the index up to which the leader may commit: the highest index that a majority has stored. Return
         0 if the entry at that index is not from the current term.
         """
-        match_indexes = sorted([self._own, *map(_MATCH, self.others.values())])
+        match_indexes = sorted([self._persisted_index, *map(_MATCH, self.others.values())])
         index = match_indexes[-self._majority_size]
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
         """Return whether a majority, including this member, has responded since the time `since`."""
-        return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority_size
+        return 1 + sum(p.last_contact >= since for p in self.others.values()) >= self._majority_size
 
-    def pick_transferee(self, wanted: str | None) -> str | None:
+    def pick_transferee(self, preferred: str | None) -> str | None:
         """Choose the follower to hand leadership to, or return None if no follower is suitable.
 
-        If `wanted` names a follower, that follower is chosen only if its log is complete and its disk is not full.
-        If `wanted` is None, the choice is among the followers that are replicating normally. The longest log wins,
+        If `preferred` names a follower, that follower is chosen only if its log is complete and its disk is not full.
+        If `preferred` is None, the choice is among the followers that are replicating normally. The longest log wins,
         and free disk space breaks a tie.
         """
         streaming = {m: p for m, p in self.others.items() if p.mode is ReplicationMode.STREAM}
-        if wanted is not None:
-            candidate = streaming.get(wanted)
+        if preferred is not None:
+            candidate = streaming.get(preferred)
             return (
-                wanted
+                preferred
                 if candidate and candidate.match == self._log.last_index and not candidate.full
                 else None
             )
@@ -146,18 +147,20 @@ class LeaderState:
         A follower is usable if it has free space and has responded since the time `since`. A handover helps only if
         the usable followers form a majority of the group. The result is a usable follower with a complete log.
         """
-        with_space = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
+        with_space = {m: p for m, p in self.others.items() if p.last_contact >= since and not p.full}
         if len(with_space) < self._majority_size:
             return None
         return max((m for m in with_space if self.pick_transferee(m)), default=None)
 
-    def is_quorum_disk_full(self, since: float, *, own: bool) -> bool:
-        """Return whether so many members have a full disk that no majority can store new entries. `own` says
+    def is_quorum_disk_full(self, since: float, *, is_leader_full: bool) -> bool:
+        """Return whether so many members have a full disk that no majority can store new entries. `is_leader_full` says
         whether the leader's own disk is full.
         """
-        if not self.others or not (own or any(map(_IS_FULL, self.others.values()))):
+        if not self.others or not (is_leader_full or any(map(_IS_FULL, self.others.values()))):
             return False
-        with_space = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
+        with_space = (not is_leader_full) + sum(
+            p.last_contact >= since and not p.full for p in self.others.values()
+        )
         return with_space < self._majority_size
 
     def compaction_limit(self, since: float, index: int) -> int:
@@ -167,7 +170,9 @@ class LeaderState:
         entries after that snapshot. A follower counts only if it has responded since the time `since`.
         """
         ends = (
-            p.piece_end.index for p in self.others.values() if p.piece_end is not None and p.heard >= since
+            p.snapshot_end.index
+            for p in self.others.values()
+            if p.snapshot_end is not None and p.last_contact >= since
         )
         return min((index, *ends))
 
@@ -175,15 +180,15 @@ class LeaderState:
         """Return a heartbeat message for every follower. If replication to a follower has stalled, also probe that
         follower's log again.
         """
-        if self._barriers and self._round == self._confirmed:
+        if self._barriers and self._round == self._confirmed_round:
             self._round += 1
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
-            progress.beats += 1
+            progress.stalled_heartbeats += 1
             outputs.append(self._heartbeat_message(member, progress, commit))
-            if progress.match < progress.relapsed:
-                outputs.append(self._outdated_message(member, progress))
-            if progress.beats > STALLED_BEATS:
+            if progress.match < progress.lost_index:
+                outputs.append(self._lost_entries_notice(member, progress))
+            if progress.stalled_heartbeats > STALLED_HEARTBEATS:
                 outputs += self.restart_replication(member, commit)
         return outputs
 
@@ -197,7 +202,7 @@ class LeaderState:
             while (
                 progress.next <= last
                 and progress.mode is ReplicationMode.STREAM
-                and progress.under_way < MAX_IN_FLIGHT
+                and progress.in_flight < MAX_IN_FLIGHT
             ):
                 outputs += self._append_messages(member, progress, commit)
         return outputs
@@ -220,11 +225,15 @@ class LeaderState:
         probes the follower's log again or, during a snapshot transfer, resends the current chunk.
         """
         progress = self.others[member]
-        progress.under_way = progress.beats = 0
+        progress.in_flight = progress.stalled_heartbeats = 0
         if progress.mode is ReplicationMode.SNAPSHOT:
-            return [messages.SendChunk(member, self._term, max(progress.piece_offset, 0), progress.piece_end)]
+            return [
+                messages.SendChunk(
+                    member, self._term, max(progress.snapshot_offset, 0), progress.snapshot_end
+                )
+            ]
         progress.mode = ReplicationMode.PROBE
-        progress.next = (progress.parted or max(progress.match, self._log.prev.index)) + 1
+        progress.next = (progress.conflict_index or max(progress.match, self._log.prev.index)) + 1
         return [self._heartbeat_message(member, progress, commit)]
 
     def on_log_summary(self, member: str, last: int, commit: int) -> list[messages.Output]:
@@ -232,7 +241,7 @@ class LeaderState:
         entries, it is treated as having lost them.
         """
         progress = self.others[member]
-        progress.parted = 0
+        progress.conflict_index = 0
         if last >= progress.match:
             return []
         return self._handle_lost_entries(member, progress, commit)
@@ -241,83 +250,96 @@ class LeaderState:
         """Handle a follower that has lost entries that it had acknowledged. The leader probes the follower's log,
         and tells the follower not to vote until it has caught up.
         """
-        acknowledged, progress.match, progress.mode, progress.denied = (
+        acknowledged, progress.match, progress.mode, progress.loss_check_round = (
             progress.match,
             0,
             ReplicationMode.PROBE,
             0,
         )
-        if member not in self.greeted:
+        if member not in self.members_with_summary:
             return self.restart_replication(member, commit)
-        progress.relapsed = acknowledged
-        return [self._outdated_message(member, progress), *self.restart_replication(member, commit)]
+        progress.lost_index = acknowledged
+        return [self._lost_entries_notice(member, progress), *self.restart_replication(member, commit)]
 
-    def record_conflict(self, member: str, place: int) -> None:
+    def record_conflict(self, member: str, index: int) -> None:
         """Record that a follower's log conflicts with a committed entry, and restart replication to the follower.
-        `place` is the index of the conflict.
+        `index` is the index of the conflict.
 
         The leader normally discovers a conflict from the follower's responses. That does not work here, because the
         leader ignores all responses from such a follower.
         """
         progress = self.others[member]
-        progress.match, progress.parted, progress.mode, progress.beats = 0, place, ReplicationMode.PROBE, 0
-        progress.next = place + 1
+        progress.match, progress.conflict_index, progress.mode, progress.stalled_heartbeats = (
+            0,
+            index,
+            ReplicationMode.PROBE,
+            0,
+        )
+        progress.next = index + 1
 
-    def _outdated_message(self, member: str, progress: Progress) -> messages.Output:
-        entry_term = self._log.past_term(progress.relapsed) or 0
+    def _lost_entries_notice(self, member: str, progress: Progress) -> messages.Output:
+        entry_term = self._log.past_term(progress.lost_index) or 0
         return messages.Send(
-            member, messages.LostEntriesNotice(self._term, progress.relapsed, entry_term), early=True
+            member, messages.LostEntriesNotice(self._term, progress.lost_index, entry_term), early=True
         )
 
     def on_append_response(
-        self, member: str, answer: messages.AppendResponse, now: float, commit: int
+        self, member: str, response: messages.AppendResponse, now: float, commit: int
     ) -> list[messages.Output]:
-        """Update a follower's replication progress from its response to an `Append` message of the current term."""
+        """Update a follower's replication progress from its response to an `AppendEntries` message of the current term."""
         progress = self.others[member]
-        progress.heard, progress.full = now, answer.full
-        progress.round = max(progress.round, answer.round)
-        if answer.success and answer.index > self._log.last_index:
+        progress.last_contact, progress.full = now, response.full
+        progress.round = max(progress.round, response.round)
+        if response.success and response.index > self._log.last_index:
             return []  # the follower's snapshot has entries that this log lacks, so no matching index is known
-        if answer.success:
-            progress.denied = 0
-            if answer.index > progress.match:
-                progress.match = answer.index
-                progress.beats = 0
-                progress.under_way = max(progress.under_way - 1, 0)
+        if response.success:
+            progress.loss_check_round = 0
+            if response.index > progress.match:
+                progress.match = response.index
+                progress.stalled_heartbeats = 0
+                progress.in_flight = max(progress.in_flight - 1, 0)
                 if progress.match >= progress.next - 1:
-                    progress.under_way = 0
+                    progress.in_flight = 0
             progress.next = max(progress.next, progress.match + 1)
             if progress.match >= self._log.prev.index:
-                progress.mode, progress.piece_offset, progress.piece_end = ReplicationMode.STREAM, -1, None
-            elif progress.piece_end is not None and progress.piece_end.index <= progress.match:
+                progress.mode, progress.snapshot_offset, progress.snapshot_end = (
+                    ReplicationMode.STREAM,
+                    -1,
+                    None,
+                )
+            elif progress.snapshot_end is not None and progress.snapshot_end.index <= progress.match:
                 # The follower has the whole snapshot, but the log has grown beyond it. Send the next snapshot.
-                progress.piece_offset, progress.piece_end = -1, None
+                progress.snapshot_offset, progress.snapshot_end = -1, None
                 return [messages.SendChunk(member, self._term, 0, None)]
             return []
         if progress.mode is ReplicationMode.PROBE and 0 < progress.match == progress.next - 1:
-            return self._verify_suspected_entry_loss(member, progress, answer.round, commit)
-        return self._handle_mismatch(member, progress, answer.index, commit)
+            return self._verify_suspected_entry_loss(member, progress, response.round, commit)
+        return self._handle_mismatch(member, progress, response.index, commit)
 
     def on_install_response(
-        self, member: str, answer: messages.InstallResponse, now: float
+        self, member: str, response: messages.InstallResponse, now: float
     ) -> list[messages.Output]:
         """Handle a follower's acknowledgement of a snapshot chunk, and return the output that sends the next chunk.
         A duplicate acknowledgement is ignored.
         """
         progress = self.others[member]
-        progress.heard = now
+        progress.last_contact = now
         if progress.mode is not ReplicationMode.SNAPSHOT:
             return []
-        if (answer.end, answer.offset) == (progress.piece_end, progress.piece_offset):
+        if (response.end, response.offset) == (progress.snapshot_end, progress.snapshot_offset):
             return []
-        progress.piece_end, progress.piece_offset, progress.beats = answer.end, answer.offset, 0
-        return [messages.SendChunk(member, self._term, answer.offset, answer.end)]
+        progress.snapshot_end, progress.snapshot_offset, progress.stalled_heartbeats = (
+            response.end,
+            response.offset,
+            0,
+        )
+        return [messages.SendChunk(member, self._term, response.offset, response.end)]
 
     def start_read_barrier(self, ticket: int, commit: int) -> list[messages.Output]:
         """Start a read barrier, which confirms with a round of heartbeats that this member is still the leader. If
         a round is already in progress, the barrier waits for the next round, which serves all waiting barriers.
         """
-        idle = self._round == self._confirmed
+        idle = self._round == self._confirmed_round
         self._barriers.append(_Barrier(ticket, self._round + 1))
         return self.heartbeat(commit) if idle and self.others else []
 
@@ -330,14 +352,14 @@ class LeaderState:
         if self._log.term_at(commit) != self._term:
             return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
         if self.others:
-            answered = sorted(map(_ROUND, self.others.values()), reverse=True)
-            self._confirmed = max(self._confirmed, answered[self._majority_size - 2])
+            acknowledged_rounds = sorted(map(_ROUND, self.others.values()), reverse=True)
+            self._confirmed_round = max(self._confirmed_round, acknowledged_rounds[self._majority_size - 2])
         else:
-            self._confirmed = self._round = self._round + 1
-        ready = [b for b in self._barriers if b.round <= self._confirmed]
-        self._barriers = [b for b in self._barriers if b.round > self._confirmed]
+            self._confirmed_round = self._round = self._round + 1
+        ready = [b for b in self._barriers if b.round <= self._confirmed_round]
+        self._barriers = [b for b in self._barriers if b.round > self._confirmed_round]
         outputs: list[messages.Output] = [messages.ReadReady(b.ticket, commit) for b in ready]
-        if self._barriers and self._round == self._confirmed:
+        if self._barriers and self._round == self._confirmed_round:
             outputs += self.heartbeat(commit)
         return outputs
 
@@ -353,26 +375,28 @@ class LeaderState:
         The response may be stale, so the leader first sends a new heartbeat. The loss is confirmed only if the
         follower reports it again, in response to that heartbeat or a later one.
         """
-        if not progress.denied:
+        if not progress.loss_check_round:
             self._round += 1
-            progress.denied = self._round
+            progress.loss_check_round = self._round
             return [self._heartbeat_message(member, progress, commit)]
         return (
-            self._handle_lost_entries(member, progress, commit) if heartbeat_round >= progress.denied else []
+            self._handle_lost_entries(member, progress, commit)
+            if heartbeat_round >= progress.loss_check_round
+            else []
         )
 
     def _handle_mismatch(
         self, member: str, progress: Progress, index: int, commit: int
     ) -> list[messages.Output]:
-        """Handle a follower that rejected an `Append` because its log is shorter than the leader's log or differs
+        """Handle a follower that rejected an `AppendEntries` because its log is shorter than the leader's log or differs
         from it. The leader retries from `index`, where the two logs may match.
         """
         if progress.mode is ReplicationMode.SNAPSHOT and index < self._log.prev.index:
             return []
         progress.next = max(progress.match + 1, min(index + 1, progress.next))
-        progress.under_way = progress.beats = 0
+        progress.in_flight = progress.stalled_heartbeats = 0
         if progress.next <= self._log.prev.index:
-            progress.mode, progress.piece_offset = ReplicationMode.SNAPSHOT, -1
+            progress.mode, progress.snapshot_offset = ReplicationMode.SNAPSHOT, -1
             return [messages.SendChunk(member, self._term, 0, None)]
         progress.mode = ReplicationMode.PROBE
         return [self._heartbeat_message(member, progress, commit)]
@@ -383,7 +407,7 @@ class LeaderState:
         prev_index = progress.match if progress.mode is ReplicationMode.STREAM else progress.next - 1
         if progress.mode is ReplicationMode.SNAPSHOT:
             prev_index = self._log.prev.index
-        term = self._log.past_term(prev_index) if progress.parted else self._log.term_at(prev_index)
+        term = self._log.past_term(prev_index) if progress.conflict_index else self._log.term_at(prev_index)
         prev = self._log.prev if term is None else log.Position(prev_index, term)
         progress.commit_sent = min(commit, prev.index)
         return messages.Send(
@@ -394,14 +418,18 @@ class LeaderState:
         )
 
     def _append_messages(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
-        before = self._log.term_at(progress.next - 1)
-        if before is None:
-            progress.mode, progress.piece_offset, progress.piece_end = ReplicationMode.SNAPSHOT, -1, None
+        prev_term = self._log.term_at(progress.next - 1)
+        if prev_term is None:
+            progress.mode, progress.snapshot_offset, progress.snapshot_end = (
+                ReplicationMode.SNAPSHOT,
+                -1,
+                None,
+            )
             return [messages.SendChunk(member, self._term, 0, None)]
         entries = self._log.batch(progress.next, APPEND_BYTES, APPEND_ENTRIES)
-        prev = log.Position(progress.next - 1, before)
+        prev = log.Position(progress.next - 1, prev_term)
         # A large entry counts as many small appends, which limits the bytes that are pending.
-        progress.under_way += 1 + sum(map(len, map(_DATA, entries))) // APPEND_BYTES
+        progress.in_flight += 1 + sum(map(len, map(_DATA, entries))) // APPEND_BYTES
         progress.next = entries[-1].index + 1
         progress.commit_sent = max(progress.commit_sent, min(commit, progress.next - 1))
         message = messages.AppendEntries(self._term, prev, entries, commit, self._round)

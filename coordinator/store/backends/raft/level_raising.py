@@ -26,13 +26,13 @@ class LevelUpgrader:
 
     def __init__(
         self,
-        of: machine.StateMachine,
-        keeper: compaction.Compactor,
+        state_machine: machine.StateMachine,
+        compactor: compaction.Compactor,
         header_at: Callable[[int], snapshot.Header],
         propose: Callable[[bytes], object],
     ) -> None:
-        self._machine = of
-        self._compactor = keeper
+        self._machine = state_machine
+        self._compactor = compactor
         self._header_at = header_at
         self._propose = propose
         self._proposed = 0
@@ -45,17 +45,17 @@ class LevelUpgrader:
         """
         self._proposed = 0
 
-    def advance(self, *, leads: bool) -> None:
+    def advance(self, *, is_leader: bool) -> None:
         """Do any pending work for a feature-level upgrade. If the level has just been raised beyond
         `commands.RELEASED`, save a snapshot of the earlier state. If this member is the leader and an upgrade is due,
         propose the upgrade.
 
         Call this method periodically and after applying entries.
         """
-        if self._machine.before_rise is not None:
-            before, self._machine.before_rise = self._machine.before_rise, None
+        if self._machine.before_upgrade is not None:
+            before, self._machine.before_upgrade = self._machine.before_upgrade, None
             self._spawn(self._save_for_downgrade(*before))
-        if not leads or max(self._machine.replica.state.level, self._proposed) >= commands.LEVEL:
+        if not is_leader or max(self._machine.replica.state.level, self._proposed) >= commands.LEVEL:
             return
         command = self._machine.due_upgrade()
         if command is None or command.level <= self._proposed:

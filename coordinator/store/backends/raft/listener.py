@@ -5,7 +5,7 @@ connections during their handshake.
 
 Invariants:
 
-- At most `ROOM` handshakes are pending, and no handshake lasts longer than `HELLO_S`.
+- At most `MAX_HANDSHAKES` handshakes are pending, and no handshake lasts longer than `HELLO_S`.
 - No number of unknown peers can lock out a member, provided that few connections come from the member's own
   address.
 """
@@ -23,7 +23,7 @@ from coordinator.store.backends import silence
 from coordinator.support import tcp
 from coordinator.trust import connection_limit
 
-ROOM: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
+MAX_HANDSHAKES: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
 
 
 class Listener:
@@ -31,28 +31,28 @@ class Listener:
 
     def __init__(
         self,
-        place: tuple[str, int],
+        address: tuple[str, int],
         context: Callable[[], ssl.SSLContext],
-        make: Callable[[], asyncio.BaseProtocol],
+        protocol_factory: Callable[[], asyncio.BaseProtocol],
     ) -> None:
-        """Start listening. `make` creates the protocol for each connection. Raises `OSError` if the address is
+        """Start listening. `protocol_factory` creates the protocol for each connection. Raises `OSError` if the address is
         not available.
         """
-        family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
-        self._listener = socket.create_server(place, family=family, backlog=limits.LISTEN_BACKLOG)
+        family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        self._listener = socket.create_server(address, family=family, backlog=limits.LISTEN_BACKLOG)
         self._context = context
-        self._make = make
-        self._pending_connections = connection_limit.PendingConnections(ROOM)
+        self._protocol_factory = protocol_factory
+        self._pending_connections = connection_limit.PendingConnections(MAX_HANDSHAKES)
         self._loop = asyncio.get_running_loop()
-        self._greeted: dict[asyncio.Task[None], socket.socket] = {}
-        self._accepts = tcp.Acceptor(self._listener, self._accept)
+        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
+        self._acceptor = tcp.Acceptor(self._listener, self._accept)
 
     async def close(self) -> None:
         """Stop accepting connections, and abort the pending handshakes."""
-        self._accepts.close()
-        for connected in self._greeted.values():
+        self._acceptor.close()
+        for connected in self._handshakes.values():
             connection_limit.shut_down(connected)
-        await asyncio.gather(*self._greeted, return_exceptions=True)
+        await asyncio.gather(*self._handshakes, return_exceptions=True)
         self._listener.close()
 
     def _accept(self, connected: socket.socket, address: str) -> None:
@@ -61,17 +61,17 @@ class Listener:
         task = self._loop.create_task(self._handshake(connected))
         evict = functools.partial(connection_limit.shut_down, connected)
         ticket = self._pending_connections.register(connection_limit.client_key(address), evict)
-        self._greeted[task] = connected
+        self._handshakes[task] = connected
         task.add_done_callback(functools.partial(self._on_task_done, ticket))
 
     def _on_task_done(self, ticket: int, task: asyncio.Task[None]) -> None:
         self._pending_connections.unregister(ticket)
-        del self._greeted[task]
+        del self._handshakes[task]
 
     async def _handshake(self, connected: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(
-                self._make, connected, ssl=self._context(), ssl_handshake_timeout=limits.HELLO_S
+                self._protocol_factory, connected, ssl=self._context(), ssl_handshake_timeout=limits.HELLO_S
             )
         except OSError:  # handshake timeout, while the peer is still unauthenticated
             with contextlib.suppress(OSError):

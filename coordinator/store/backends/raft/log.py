@@ -29,12 +29,12 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 NOTHING: Final = Position(0, 0)
 
 
-def term_at_index(beginnings: Sequence[Position], index: int) -> int | None:
-    """Return the term of the log entry at `index`. `beginnings` lists the position of the first entry of each term.
+def term_at_index(term_starts: Sequence[Position], index: int) -> int | None:
+    """Return the term of the log entry at `index`. `term_starts` lists the position of the first entry of each term.
     Return None if `index` is before the first listed position.
     """
-    after = bisect.bisect_right(beginnings, index, key=lambda one: one.index)
-    return beginnings[after - 1].term if after else None
+    after = bisect.bisect_right(term_starts, index, key=lambda one: one.index)
+    return term_starts[after - 1].term if after else None
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +55,7 @@ class Log:
 
     def __init__(self, prev: Position, entries: Iterable[Entry] = ()) -> None:
         self.prev = prev
-        self.copied = 0
+        self.min_retained_entries = 0
         """The minimum number of recent entries that compaction keeps, so that servers that are copying the store
         can continue from the log.
         """
@@ -134,7 +134,7 @@ class Log:
         Compaction keeps the last `count` entries that the snapshot covers, or the last `self.copied` entries if
         that number is larger. Fewer entries are kept if their total size would exceed `size_bytes`.
         """
-        first, count = index, max(count, self.copied)
+        first, count = index, max(count, self.min_retained_entries)
         while first > max(self.prev.index, index - count):
             size_bytes -= len(self._entries[first - self.prev.index - 1].data)
             if size_bytes < 0:

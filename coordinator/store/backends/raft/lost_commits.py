@@ -32,35 +32,35 @@ def recovery_error() -> errors.NeedsRecoveryError:
 
 
 def find_missing(
-    held: core.Core, claims: Mapping[str, messages.LogSummary], seen: Iterable[port.CommitPoint]
+    raft_core: core.Core, log_summaries: Mapping[str, messages.LogSummary], seen: Iterable[port.CommitPoint]
 ) -> tuple[str, ...]:
     """Look for committed entries that are missing from this member's log, and return messages for the operator.
 
     There are two sources of evidence:
 
-    - `claims` holds the log summaries of the other members. One message is returned for each member that has a
+    - `log_summaries` holds the log summaries of the other members. One message is returned for each member that has a
       missing entry.
     - `seen` holds the log positions that Tiercast servers have recorded. One message is returned if any of these
       positions is missing.
     """
     losses = [
         f"store member {other} still has some acknowledged changes, but the other members have lost them"
-        for other, claim in claims.items()
-        if held.is_missing(claim.committed)
+        for other, summary in log_summaries.items()
+        if raft_core.is_missing(summary.committed)
     ]
-    if any(held.is_missing(log.Position(one.index, one.term)) for one in seen):
+    if any(raft_core.is_missing(log.Position(one.index, one.term)) for one in seen):
         losses.append(
             "servers have seen a newer store than this one, so the store has lost acknowledged writes"
         )
     return tuple(losses)
 
 
-def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
+def alarms(raft_core: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
     """Return this member's data-loss alarms for `tiercast store status`. `lost` lists the losses that have been
     proven.
     """
-    own = ((recovery_error().message,) if held.is_isolated else ()) + (
-        () if held.votes else (catching_up.ALARM,)
+    own = ((recovery_error().message,) if raft_core.is_isolated else ()) + (
+        () if raft_core.may_vote else (catching_up.ALARM,)
     )
     return (*own, *lost)
 
@@ -72,9 +72,9 @@ def group_id(identity: journal.Identity) -> str:
     return hashlib.sha256("\n".join(identity.members).encode()).hexdigest()[:GROUP_CHARACTERS]
 
 
-def commit_point(held: core.Core, of: str) -> port.CommitPoint:
-    """Return this member's commit position in the Raft group with the id `of`. Servers remember the position, so
+def commit_point(raft_core: core.Core, group: str) -> port.CommitPoint:
+    """Return this member's commit position in the Raft group with the id `group`. Servers remember the position, so
     that a later loss of data can be detected.
     """
-    committed = held.log_summary().committed
-    return port.CommitPoint(of, committed.index, committed.term)
+    committed = raft_core.log_summary().committed
+    return port.CommitPoint(group, committed.index, committed.term)

@@ -36,12 +36,12 @@ class StateMachine:
 
     def __init__(self, opened: recovery.OpenedMember, clock: effects.Clock) -> None:
         self.replica = replica.Replica(opened.state)
-        self.applied = opened.held.prev.index
+        self.applied = opened.raft_log.prev.index
         self.pending = pending.PendingCalls()
         identity = opened.identity
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
-        self.before_rise: tuple[int, int, mvcc.State] | None = None
+        self.before_upgrade: tuple[int, int, mvcc.State] | None = None
         """The data for the snapshot that allows a downgrade: the new feature level, and the log index and state
         from just before the upgrade. The field is set by an upgrade beyond `commands.RELEASED`, and is cleared when
         saving starts.
@@ -49,7 +49,7 @@ class StateMachine:
         self._clock = clock
         self._prepared: _Prepared | None = None
         self._leases: leases.LeaseClock | None = None
-        self._moved: asyncio.Event | None = None
+        self._changed: asyncio.Event | None = None
 
     def prepare(self, entry: log.Entry) -> None:
         """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before `commit`."""
@@ -83,7 +83,7 @@ class StateMachine:
         self.replica.advance(after, result, now)
         if not isinstance(command, commands.Txn):
             if isinstance(command, commands.RaiseLevel) and command.level > commands.RELEASED:
-                self.before_rise = (command.level, self.applied, before)
+                self.before_upgrade = (command.level, self.applied, before)
             if self._leases is not None:
                 self._leases.on_applied(command, result, after, now)
         return result
@@ -129,10 +129,10 @@ class StateMachine:
 
     async def wait_for_change(self) -> None:
         """Wait until the member's state next changes."""
-        self._moved = self._moved or asyncio.Event()
-        await self._moved.wait()
+        self._changed = self._changed or asyncio.Event()
+        await self._changed.wait()
 
     def notify_change(self) -> None:
-        if self._moved is not None:
-            self._moved.set()
-            self._moved = None
+        if self._changed is not None:
+            self._changed.set()
+            self._changed = None

@@ -27,6 +27,7 @@ from coordinator.store.backends.raft import (
     catching_up,
     commit_notes,
     core,
+    disk_space,
     level_raising,
     liveness,
     log,
@@ -35,7 +36,6 @@ from coordinator.store.backends.raft import (
     messages,
     pending,
     proposal_queue,
-    room,
 )
 from coordinator.store.backends.raft.disk import compaction, files, recovery, snapshot
 from coordinator.support import disk_thread, redaction
@@ -58,7 +58,7 @@ class Links(Protocol):
 class _Batch(msgspec.Struct, eq=False):
     """The outputs that the Raft core has returned for one batch of inputs."""
 
-    late: list[messages.Output]
+    after_sync: list[messages.Output]
     """Outputs that wait until the batch is durable, in order."""
     last: log.Position | None = None
     """The position of the batch's last entry."""
@@ -81,14 +81,14 @@ class Member:
         self.core = core.Core(
             identity.member,
             identity.members,
-            opened.held,
+            opened.raft_log,
             (opened.term, opened.vote),
             lambda: random.uniform(0.0, 1.0),
         )
-        self.core.known = opened.committed
-        self.core.votes = not catching_up.is_marked(opened.directory)
-        self.core.owed = catching_up.lost_log_end(opened.directory)
-        self.claims: dict[str, messages.LogSummary] = {}
+        self.core.persisted_commit = opened.committed
+        self.core.may_vote = not catching_up.is_marked(opened.directory)
+        self.core.lost_position = catching_up.lost_log_end(opened.directory)
+        self.log_summaries: dict[str, messages.LogSummary] = {}
         """What each other member reported about its log when it last connected."""
         self._liveness = liveness.Liveness(name for name in identity.members if name != identity.member)
         self.failure: BaseException | None = None
@@ -98,7 +98,7 @@ class Member:
         self.levels = level_raising.LevelUpgrader(self.machine, self.compactor, self._header_at, self._queue)
         self.alone = len(identity.members) == 1
         self._notes = commit_notes.CommitIndexSchedule(opened.committed, alone=self.alone)
-        self.room = room.DiskSpace(opened.writer, alone=self.alone)
+        self.disk_space = disk_space.DiskSpace(opened.writer, alone=self.alone)
         self._inputs: list[messages.Input] = []
         self._proposals = proposal_queue.ProposalQueue()
         self._sleep: asyncio.Future[None] | None = None
@@ -108,8 +108,8 @@ class Member:
         self._logged_bytes = 0
         self._snapshot: asyncio.Task[None] | None = None
         self._snapshot_at = self.applied_index
-        self._to_send: deque[messages.SendChunk] = deque()
-        self._to_keep: deque[tuple[str, messages.InstallSnapshot]] = deque()
+        self._chunks_to_send: deque[messages.SendChunk] = deque()
+        self._chunks_to_save: deque[tuple[str, messages.InstallSnapshot]] = deque()
         self._links: Links | None = None
         self.sender = announcements.Sender(self._send)
         self._fail_in_flight: Callable[[], None] = _noop
@@ -134,12 +134,14 @@ class Member:
 
     # Called by other parts.
 
-    def attach(self, links: Links, doubt: Callable[[], None], catch_up: Callable[[], None]) -> None:
-        """Connect the member to the network, so that it sends its frames through `links`. The callback `doubt` is
+    def attach(
+        self, links: Links, on_leader_changed: Callable[[], None], catch_up: Callable[[], None]
+    ) -> None:
+        """Connect the member to the network, so that it sends its frames through `links`. The callback `on_leader_changed` is
         called when the leader changes. The callback `catch_up` is called when this member turns out to have lost
         entries.
         """
-        self._links, self._fail_in_flight, self._catch_up = links, doubt, catch_up
+        self._links, self._fail_in_flight, self._catch_up = links, on_leader_changed, catch_up
 
     async def propose(self, data: bytes) -> pending.Proposal:
         """Queue a command. If the queue is full, wait for space."""
@@ -151,7 +153,12 @@ class Member:
 
     def submit(self, submission: pending.Submission) -> None:
         """Queue a command, or reject it at once if this member is not the leader or the queue is full."""
-        if self._closing or self.core.lead is None or self.core.apart or self._proposals.is_full:
+        if (
+            self._closing
+            or self.core.leader_state is None
+            or self.core.conflicting_members
+            or self._proposals.is_full
+        ):
             submission.reject(errors.NoQuorumError("this member cannot append the command now"))
         else:
             self._proposals.append(submission)
@@ -195,9 +202,9 @@ class Member:
             await self.machine.wait_for_change()
             self.check_available()
 
-    def enqueue_input(self, given: messages.Input) -> None:
+    def enqueue_input(self, event: messages.Input) -> None:
         """Queue an input for the Raft state machine."""
-        self._inputs.append(given)
+        self._inputs.append(event)
         self._wake()
 
     def record_contact(self, other: str) -> None:
@@ -208,20 +215,20 @@ class Member:
         """Return whether this member is the leader and considers the other member to have failed."""
         return self._liveness.has_failed(other, self._clock.monotonic())
 
-    def on_log_summary(self, other: str, claim: messages.LogSummary) -> None:
+    def on_log_summary(self, other: str, summary: messages.LogSummary) -> None:
         """Record what another member reported about its log when it connected."""
-        self.claims[other] = claim
-        self.enqueue_input(messages.LogSummaryReceived(other, claim))
+        self.log_summaries[other] = summary
+        self.enqueue_input(messages.LogSummaryReceived(other, summary))
 
-    async def record_catch_up(self, *, over: bool) -> None:
-        """Durably record whether this member is catching up. If `over` is set, the member has caught up and may
+    async def record_catch_up(self, *, caught_up: bool) -> None:
+        """Durably record whether this member is catching up. If `caught_up` is set, the member has caught up and may
         vote again.
         """
-        directory, end = self.opened.directory, self.core.owed
+        directory, end = self.opened.directory, self.core.lost_position
         await catching_up.retry_while_exhausted(
-            lambda: self._disk.run(lambda: catching_up.update_marker(directory, end, over=over))
+            lambda: self._disk.run(lambda: catching_up.update_marker(directory, end, caught_up=caught_up))
         )
-        if over:
+        if caught_up:
             self.enqueue_input(messages.CaughtUp())
 
     async def snapshot_now(self) -> None:
@@ -230,8 +237,8 @@ class Member:
         self._snapshot_at, self._logged_bytes = header.end.index, 0
         await self.compactor.take_snapshot(header, self.state)
         end = header.end.index
-        keep = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
-        self.enqueue_input(messages.Snapshotted(max(keep, self.core.log.prev.index)))
+        compact_index = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
+        self.enqueue_input(messages.Snapshotted(max(compact_index, self.core.log.prev.index)))
 
     def record_level(self, other: str, level: int | None) -> None:
         """Record the highest feature level that another member supports. A `level` of None means that the member
@@ -244,16 +251,16 @@ class Member:
 
     def transfer_leadership(self, other: str) -> None:
         """Hand leadership to `other` if that member can take over immediately."""
-        self.enqueue_input(messages.Resign(other))
+        self.enqueue_input(messages.TransferLeadership(other))
 
     async def resign(self) -> None:
         """If this member is the leader, hand leadership over, so that the group need not wait for an election
         timeout. Wait at most `RESIGN_S` for the new leader.
         """
-        if self.core.lead is None or self.alone or self._closing:
+        if self.core.leader_state is None or self.alone or self._closing:
             return
         self.sender.flush()
-        self.enqueue_input(messages.Resign())
+        self.enqueue_input(messages.TransferLeadership())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESIGN_S):
                 while self.core.leader in {None, self.core.member} and not self._closing:
@@ -300,16 +307,16 @@ class Member:
         next_batch = None
         if batch.durable is not None:
             await self._wait_until_durable(batch.durable)
-            if batch.last is not None and self.core.lead is not None:
-                batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
+            if batch.last is not None and self.core.leader_state is not None:
+                batch.after_sync += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
             if (self._inputs or self._proposals) and not (
-                self._closing or messages.SaveChunk in map(type, batch.late)
+                self._closing or messages.SaveChunk in map(type, batch.after_sync)
             ):
                 next_batch = await self._start_batch()
         applied = self.machine.applied
-        self._perform(batch.late)
-        if self._to_send or self._to_keep:
-            await self._move_pieces()
+        self._perform(batch.after_sync)
+        if self._chunks_to_send or self._chunks_to_save:
+            await self._transfer_chunks()
         self.machine.notify_change()
         if self.machine.applied != applied or batch.durable is not None:
             self._consider_snapshot()
@@ -322,11 +329,11 @@ class Member:
 
     def _is_idle(self) -> bool:
         """Return whether `_start_batch` would find nothing to do. If so, only a new input or a timer wakes the loop."""
-        if self._inputs or self._proposals or self.room.full != self.core.full:
+        if self._inputs or self._proposals or self.disk_space.full != self.core.full:
             return False
         now = self._clock.monotonic()
         is_due = now >= self.core.deadline or now >= self.machine.deadline or now >= self._notes.at
-        return not is_due and not self.room.needs_reservation(0, now)
+        return not is_due and not self.disk_space.needs_reservation(0, now)
 
     async def _start_batch(self) -> "_Batch | None":
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
@@ -340,8 +347,8 @@ class Member:
             now = self._clock.monotonic()
             if not inputs and not self._proposals:
                 return _Batch([], None, self._write([])) if now >= self._notes.at else None
-            for one in inputs:
-                outputs += self.core.handle(one, now)
+            for event in inputs:
+                outputs += self.core.handle(event, now)
         if self._proposals:
             outputs += await self._propose_batch()
         return self._send_and_write(outputs)
@@ -360,7 +367,7 @@ class Member:
             elif isinstance(output, messages.Send) and output.early:
                 self.sender.send(output)
             else:
-                batch.late.append(output)
+                batch.after_sync.append(output)
         if persists:
             batch.durable = self._write(persists)
         return batch
@@ -368,14 +375,14 @@ class Member:
     async def _wait_until_durable(self, durable: "asyncio.Future[None]") -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
         self._writing = True
-        if self.core.lead is not None and not self.alone:
+        if self.core.leader_state is not None and not self.alone:
             self._set_timer()
         await durable
         self._writing = False
 
     def _on_timer(self) -> None:
         self._timer = None
-        if self._writing and self.core.lead is not None:
+        if self._writing and self.core.leader_state is not None:
             # A leader's tick guarantees nothing, so a slow disk does not end its leadership at once.
             self._perform(self.core.handle(messages.Tick(), self._clock.monotonic()))
             self._set_timer()
@@ -388,9 +395,9 @@ class Member:
         if now >= self.core.deadline:
             inputs.append(messages.Tick())
         size = sum(map(proposal_queue.entries_bytes, inputs))
-        if not (self.room.full or self.core.full or self.room.needs_reservation(size, now)):
+        if not (self.disk_space.full or self.core.full or self.disk_space.needs_reservation(size, now)):
             return inputs
-        return await self._make_room(size) + self.room.filter_inputs(inputs, size, self.core.term)
+        return await self._reserve_space(size) + self.disk_space.filter_inputs(inputs, size, self.core.term)
 
     def _queue(self, data: bytes) -> pending.Proposal:
         self._wake()
@@ -400,30 +407,38 @@ class Member:
         """Reserve disk space for the queued commands, and then propose them to the Raft state machine."""
         batch, size = self._proposals.take_batch()
         outputs: list[messages.Output] = []
-        if self.room.full or self.core.full or self.room.needs_reservation(size, self._clock.monotonic()):
-            for space_input in await self._make_room(size):
+        if (
+            self.disk_space.full
+            or self.core.full
+            or self.disk_space.needs_reservation(size, self._clock.monotonic())
+        ):
+            for space_input in await self._reserve_space(size):
                 outputs += self.core.handle(space_input, self._clock.monotonic())
         now = self._clock.monotonic()
-        if batch := self.room.admit_proposals(batch, size, self.core, now):
+        if batch := self.disk_space.admit_proposals(batch, size, self.core, now):
             items = zip(map(self.machine.pending.add_proposal, batch), map(_DATA, batch), strict=True)
             outputs += self.core.handle(messages.Propose(tuple(items)), now)
         return outputs
 
-    async def _make_room(self, size_bytes: int) -> list[messages.Input]:
+    async def _reserve_space(self, size_bytes: int) -> list[messages.Input]:
         """Try to reserve disk space for `size_bytes` bytes. If the disk has become full or has free space again,
         return an input that reports the change to the Raft state machine.
         """
         now = self._clock.monotonic()
-        if self.room.needs_reservation(size_bytes, now):
-            await self._disk.run(lambda: self.room.reserve(size_bytes, now))
-        return [] if self.room.full == self.core.full else [messages.DiskSpaceChanged(self.room.full)]
+        if self.disk_space.needs_reservation(size_bytes, now):
+            await self._disk.run(lambda: self.disk_space.reserve(size_bytes, now))
+        return (
+            []
+            if self.disk_space.full == self.core.full
+            else [messages.DiskSpaceChanged(self.disk_space.full)]
+        )
 
     def _write(self, persists: list[messages.Persist]) -> "asyncio.Future[None]":
         """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
         when the data is durable.
         """
         committed = self._notes.take_index(self.core.commit, self.state.revision)
-        entries = persists[0].entries if persists and self.core.lead is not None else ()
+        entries = persists[0].entries if persists and self.core.leader_state is not None else ()
 
         def act() -> None:
             writer = self.opened.writer
@@ -440,7 +455,7 @@ class Member:
     def _set_timer(self) -> None:
         due = self.core.deadline
         if not self._writing:  # the other work waits for the disk, so its timer would fire again and again
-            due = min(due, self.machine.deadline, self._notes.at, self.room.at)
+            due = min(due, self.machine.deadline, self._notes.at, self.disk_space.at)
         if self._timer is not None:
             if due >= self._timer_due:  # a timer that fires too early costs less than moving it each time
                 return
@@ -464,7 +479,7 @@ class Member:
         self._consider_level()
 
     def _consider_level(self) -> None:
-        self.levels.advance(leads=self.core.lead is not None)
+        self.levels.advance(is_leader=self.core.leader_state is not None)
 
     def _on_send(self, output: messages.Send) -> None:
         self.sender.send(output)
@@ -473,11 +488,11 @@ class Member:
         if self._links is not None:
             self._links.send(to, frame)
 
-    def _send_piece(self, output: messages.SendChunk) -> None:
-        self._to_send.append(output)
+    def _on_send_chunk(self, output: messages.SendChunk) -> None:
+        self._chunks_to_send.append(output)
 
-    def _keep_piece(self, output: messages.SaveChunk) -> None:
-        self._to_keep.append((output.sender, output.piece))
+    def _on_save_chunk(self, output: messages.SaveChunk) -> None:
+        self._chunks_to_save.append((output.sender, output.chunk))
 
     # Snapshots.
 
@@ -513,15 +528,15 @@ class Member:
         terms = self.core.log.term_starts(index)
         return snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members, terms)
 
-    async def _move_pieces(self) -> None:
+    async def _transfer_chunks(self) -> None:
         """Send the queued snapshot chunks to other members, and save the chunks that have arrived from the leader."""
-        while self._to_send:
-            wanted = self._to_send.popleft()
-            piece = await self.compactor.read_chunk(wanted)
-            if piece is not None:
-                self._send(wanted.to, piece)
-        while self._to_keep:
-            sender, arrived = self._to_keep.popleft()
+        while self._chunks_to_send:
+            request = self._chunks_to_send.popleft()
+            chunk = await self.compactor.read_chunk(request)
+            if chunk is not None:
+                self._send(request.to, chunk)
+        while self._chunks_to_save:
+            sender, arrived = self._chunks_to_save.popleft()
             result = await self.compactor.save_chunk(self.core.term, arrived)
             if isinstance(result, messages.InstallResponse):
                 self._send(sender, result)
@@ -552,7 +567,7 @@ class Member:
             )
         if self._closing:
             raise errors.NoQuorumError("the store was closed")
-        if self.core.apart and self.core.is_isolated:
+        if self.core.conflicting_members and self.core.is_isolated:
             raise lost_commits.recovery_error()
 
     def _fail(self, error: BaseException) -> None:
@@ -585,8 +600,8 @@ def _noop() -> None:
 
 _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {
     messages.Send: Member._on_send,  # noqa: SLF001 the class's own table
-    messages.SendChunk: Member._send_piece,  # noqa: SLF001
-    messages.SaveChunk: Member._keep_piece,  # noqa: SLF001
+    messages.SendChunk: Member._on_send_chunk,  # noqa: SLF001
+    messages.SaveChunk: Member._on_save_chunk,  # noqa: SLF001
     messages.Commit: lambda member, output: member.machine.commit(output.entries),
     messages.Accepted: lambda member, output: member.machine.pending.on_accepted(output),
     messages.Declined: lambda member, output: member.machine.pending.on_declined(output),

@@ -12,22 +12,25 @@ immediately.
 import msgspec
 
 from coordinator.store.backends.raft import log
+from coordinator.support import renamed_fields
 
 # Messages.
 
 
-class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class VoteRequest(
+    msgspec.Struct, frozen=True, array_like=True, tag=1, metaclass=renamed_fields.RenamedFields
+):
     """A message that requests a vote in `term`. If `pre` is set, the message is a pre-vote: it only asks whether
     the vote would be granted, and changes nothing.
 
-    `bidden` means that the leader itself requested this election. A member may then grant its vote even though it
+    `is_transfer` means that the leader itself requested this election. A member may then grant its vote even though it
     still receives the leader's heartbeats.
     """
 
     term: int
     last: log.Position
     pre: bool = False
-    bidden: bool = False
+    is_transfer: bool = False
 
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -87,15 +90,17 @@ class InstallResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
     offset: int
 
 
-class Succeed(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """A message with which the leader of `term` hands over leadership. The receiver should start an election
+class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """The message with which the leader of `term` transfers leadership. The receiver should start an election
     immediately.
     """
 
     term: int
 
 
-class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12):
+class LostEntriesNotice(
+    msgspec.Struct, frozen=True, array_like=True, tag=12, metaclass=renamed_fields.RenamedFields
+):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
@@ -104,7 +109,7 @@ class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
     term: int
     index: int
-    held: int = 0
+    entry_term: int = 0
     """The term of the last entry that the member had acknowledged, or 0 if the leader does not provide the term."""
 
 
@@ -115,7 +120,7 @@ Message = (
     | AppendResponse
     | InstallSnapshot
     | InstallResponse
-    | Succeed
+    | TimeoutNow
     | LostEntriesNotice
 )
 
@@ -206,12 +211,12 @@ class Persisted(msgspec.Struct, frozen=True):
     position: log.Position
 
 
-class Snapshotted(msgspec.Struct, frozen=True):
-    """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `keep` may be
+class Snapshotted(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+    """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `compact_index` may be
     removed.
     """
 
-    keep: int
+    compact_index: int
 
 
 class SnapshotInstalled(msgspec.Struct, frozen=True):
@@ -231,7 +236,7 @@ class Reconnected(msgspec.Struct, frozen=True):
     member: str
 
 
-class Resign(msgspec.Struct, frozen=True):
+class TransferLeadership(msgspec.Struct, frozen=True):
     """An input that asks the leader to hand leadership to the member `to`, provided that the log of that member is
     complete. If `to` is None, the member with the longest log is chosen. A member that is not the leader ignores
     this input.
@@ -240,11 +245,11 @@ class Resign(msgspec.Struct, frozen=True):
     to: str | None = None
 
 
-class LogSummaryReceived(msgspec.Struct, frozen=True):
+class LogSummaryReceived(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """An input to the Raft state machine: another member has connected and has sent a summary of its log."""
 
     member: str
-    claim: LogSummary
+    summary: LogSummary
 
 
 class DiskSpaceChanged(msgspec.Struct, frozen=True):
@@ -268,7 +273,7 @@ Input = (
     | Snapshotted
     | SnapshotInstalled
     | Reconnected
-    | Resign
+    | TransferLeadership
     | LogSummaryReceived
     | CaughtUp
     | DiskSpaceChanged
@@ -311,13 +316,13 @@ class SendChunk(msgspec.Struct, frozen=True):
     end: log.Position | None
 
 
-class SaveChunk(msgspec.Struct, frozen=True):
+class SaveChunk(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """An output that tells the caller to save a snapshot chunk and to respond with `InstallResponse`. Once the snapshot
     is complete and loaded, the caller must pass `SnapshotInstalled` to the Raft state machine.
     """
 
     sender: str
-    piece: InstallSnapshot
+    chunk: InstallSnapshot
 
 
 class Commit(msgspec.Struct, frozen=True):

@@ -29,7 +29,7 @@ LAST: Final = 1
 BULK: Final = 2
 STAGE_BYTES: Final = 64 * 1024  # many small messages are read at once
 _FRAME: msgspec.msgpack.Decoder[messages.Frame] = msgspec.msgpack.Decoder(messages.Frame)
-_STRANGE = (errors.TiercastError, msgspec.MsgspecError, UnicodeDecodeError)
+_PEER_ERRORS = (errors.TiercastError, msgspec.MsgspecError, UnicodeDecodeError)
 
 
 class Host(Protocol):
@@ -89,14 +89,14 @@ class IncomingConnection(asyncio.BufferedProtocol):
         if not self._host.admit(self):
             self.abort()
             return
-        self.judge()
+        self.verify_peer()
 
-    def judge(self) -> None:
+    def verify_peer(self) -> None:
         """Close the connection if the peer's certificate no longer belongs to a member."""
         tls: ssl.SSLObject = self._transport.get_extra_info("ssl_object")
         try:
             peer = self._host.identify(tls.getpeercert(binary_form=True))
-        except _STRANGE:
+        except _PEER_ERRORS:
             self.abort()
             return
         if self._peer and peer != self._peer:
@@ -123,7 +123,7 @@ class IncomingConnection(asyncio.BufferedProtocol):
             if self._filled == len(self._body):
                 body, self._body = self._body, None
                 self._on_fragment(self._flags, body)
-        except _STRANGE:
+        except _PEER_ERRORS:
             self.abort()  # a member reconnects; an unknown peer is dropped
 
     # Fragments and messages.

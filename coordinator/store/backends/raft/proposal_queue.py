@@ -66,12 +66,12 @@ class ProposalQueue:
             proposal.reject(error)
 
 
-def entries_bytes(given: messages.Input) -> int:
+def entries_bytes(event: messages.Input) -> int:
     """Return the number of journal bytes needed for the log entries in a Raft input. The result is 0 unless the
-    input is an `Append` message from the leader.
+    input is an `AppendEntries` message from the leader.
     """
-    if isinstance(given, messages.Received) and isinstance(given.message, messages.AppendEntries):
-        return sum(map(entry_bytes, given.message.entries))
+    if isinstance(event, messages.Received) and isinstance(event.message, messages.AppendEntries):
+        return sum(map(entry_bytes, event.message.entries))
     return 0
 
 

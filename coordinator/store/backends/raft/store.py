@@ -37,19 +37,19 @@ class RaftStore:
 
     def __init__(
         self,
-        running: member.Member,
+        raft_member: member.Member,
         directory: files.DiskFiles,
         clock: effects.Clock,
-        through: client_calls.Calls,
+        calls: client_calls.Calls,
         links: tuple[transport.Transport, forwarding.Forwarder] | None = None,
     ) -> None:
-        self._member = running
-        self._replica = running.machine.replica
+        self._member = raft_member
+        self._replica = raft_member.machine.replica
         self._directory = directory
         self._clock = clock
-        self._calls = through
+        self._calls = calls
         self._links = links
-        self._group = lost_commits.group_id(running.opened.identity)
+        self._group = lost_commits.group_id(raft_member.opened.identity)
         self._lost: tuple[str, ...] = ()
         """The messages about lost data that the last call of `lost` returned."""
         self._closed = False
@@ -177,15 +177,17 @@ class RaftStore:
             sealed=bool(self._state.sealed),
             level=self._state.level,
             next_level=max(self._member.machine.levels.common_level, self._state.level),
-            alarms=(*lost_commits.alarms(core, self._lost), *self._member.room.alarms),
+            alarms=(*lost_commits.alarms(core, self._lost), *self._member.disk_space.alarms),
         )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
         """Return the status of each member. Replication progress is included only if this member is the leader."""
-        lead, now = self._member.core.lead, self._clock.monotonic()
-        others = lead.others if lead is not None else {}
+        leader_state, now = self._member.core.leader_state, self._clock.monotonic()
+        others = leader_state.others if leader_state is not None else {}
         return tuple(
-            port.MemberStatus(name, "", others[name].match, now - others[name].heard, others[name].disk_note)
+            port.MemberStatus(
+                name, "", others[name].match, now - others[name].last_contact, others[name].disk_note
+            )
             if name in others
             else port.MemberStatus(name)
             for name in self._member.opened.identity.members
@@ -203,11 +205,11 @@ class RaftStore:
         return lost_commits.commit_point(self._member.core, self._group)
 
     async def lost(self, seen: Iterable[port.CommitPoint] = ()) -> tuple[str, ...]:
-        core, claims = self._member.core, dict(self._member.claims)
+        core, log_summaries = self._member.core, dict(self._member.log_summaries)
         seen = [one for one in seen if one.group == self._group]
-        if lost_commits.find_missing(core, claims, seen):
+        if lost_commits.find_missing(core, log_summaries, seen):
             await self._calls.barrier()
-        self._lost = lost_commits.find_missing(core, claims, seen)
+        self._lost = lost_commits.find_missing(core, log_summaries, seen)
         return self._lost
 
     async def seal(self, members: tuple[str, ...]) -> int:
@@ -220,10 +222,13 @@ class RaftStore:
 
     def source(self) -> copying.Source:
         """Return this member's current log and state, from which another server can copy the store."""
-        running = self._member
-        running.core.log.copied = member.KEEP_ENTRIES
+        raft_member = self._member
+        raft_member.core.log.min_retained_entries = member.KEEP_ENTRIES
         return copying.Source(
-            running.opened.identity.members, running.core.log, running.applied_index, running.state
+            raft_member.opened.identity.members,
+            raft_member.core.log,
+            raft_member.applied_index,
+            raft_member.state,
         )
 
     async def wait_for_change(self) -> None:
@@ -250,9 +255,9 @@ class RaftStore:
             self._closed = True
             if self._links is not None:
                 await self._member.resign()
-                links, route = self._links
+                links, forwarder = self._links
                 await links.close()
-                await route.close()
+                await forwarder.close()
             await self._member.close()
             self._directory.close()
 
@@ -314,15 +319,17 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     except BaseException:
         store_files.close()
         raise
-    running = member.Member(opened, clock, random, halt)
+    raft_member = member.Member(opened, clock, random, halt)
     if group is None:
-        store = RaftStore(running, store_files, clock, client_calls.SingleMemberCalls(running))
-        await _or_close(store, running.barrier_with_leader())
+        store = RaftStore(raft_member, store_files, clock, client_calls.SingleMemberCalls(raft_member))
+        await _or_close(store, raft_member.barrier_with_leader())
         return store
-    route = forwarding.Forwarder(running, random)
-    links = transport.Transport(opened.identity.member, cluster, group, route, random)
-    route.attach(links)
-    store = RaftStore(running, store_files, clock, client_calls.GroupCalls(route, clock), (links, route))
+    forwarder = forwarding.Forwarder(raft_member, random)
+    links = transport.Transport(opened.identity.member, cluster, group, forwarder, random)
+    forwarder.attach(links)
+    store = RaftStore(
+        raft_member, store_files, clock, client_calls.GroupCalls(forwarder, clock), (links, forwarder)
+    )
     await _or_close(store, links.start())
     return store
 

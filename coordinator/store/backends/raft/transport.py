@@ -25,7 +25,7 @@ from coordinator import effects, errors, limits, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import listener, messages, peer_connection
-from coordinator.support import tcp
+from coordinator.support import renamed_fields, tcp
 
 PROTOCOL: Final = 1
 # Above this backlog, the connection is closed, because the peer is too far behind to catch up.
@@ -37,7 +37,7 @@ CONNECTIONS: Final = 32  # limit on connections from members; each has one, and 
 CERT_CHECK_INTERVAL_S: Final = 2.0  # checking a few certificates takes a millisecond
 
 
-class Hello(msgspec.Struct, frozen=True, array_like=True):
+class Hello(msgspec.Struct, frozen=True, array_like=True, metaclass=renamed_fields.RenamedFields):
     """The first frame of every connection."""
 
     protocol: int
@@ -45,7 +45,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     member: str
     level: int = 1
     """The highest feature level that the sender supports."""
-    claim: messages.LogSummary | None = None
+    summary: messages.LogSummary | None = None
     """A summary of the sender's log. Older versions do not send this field."""
 
 
@@ -89,7 +89,7 @@ class Events(Protocol):
         """Return the summary of this member's log that is sent in the first frame of each connection."""
         ...
 
-    def on_log_summary(self, member: str, claim: messages.LogSummary) -> None:
+    def on_log_summary(self, member: str, summary: messages.LogSummary) -> None:
         """Handle the log summary that another member sent when it connected."""
 
 
@@ -100,7 +100,7 @@ _SMALL: Final = (
     | messages.VoteResponse
     | messages.AppendResponse
     | messages.InstallResponse
-    | messages.Succeed
+    | messages.TimeoutNow
     | messages.ForwardResponse
     | messages.ReadIndexResponse
 )
@@ -125,7 +125,7 @@ class Transport:
         self._accepting: listener.Listener | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._accepted: set[peer_connection.IncomingConnection] = set()
-        self._greetings: Counter[str] = Counter()
+        self._connection_counts: Counter[str] = Counter()
         """The number of open connections from each member. There can be several, because a member may reconnect
         before the end of its previous connection is noticed.
         """
@@ -145,13 +145,15 @@ class Transport:
     def send(self, to: str, frame: messages.Frame) -> None:
         """Queue a frame for the member `to`. The frame is dropped if that member is not connected."""
         outgoing = self._outgoing.get(to)
-        if outgoing is not None and outgoing.linked:
+        if outgoing is not None and outgoing.is_connected:
             bulk = not isinstance(frame, _SMALL) and not (
                 isinstance(frame, messages.AppendEntries) and not frame.entries
             )
             data = self._encode(frame) if bulk else _ENCODER.encode(frame)
             outgoing.put(
-                data, bulk=bulk, again=isinstance(frame, messages.AppendEntries | messages.InstallSnapshot)
+                data,
+                bulk=bulk,
+                is_retried=isinstance(frame, messages.AppendEntries | messages.InstallSnapshot),
             )
 
     def _encode(self, frame: messages.Frame) -> bytes:
@@ -165,7 +167,7 @@ class Transport:
     def is_connected(self, other: str) -> bool:
         """Return whether there is an open connection to the member."""
         outgoing = self._outgoing.get(other)
-        return outgoing is not None and outgoing.linked
+        return outgoing is not None and outgoing.is_connected
 
     async def close(self) -> None:
         if self._accepting is not None:
@@ -182,9 +184,9 @@ class Transport:
         while True:
             await asyncio.sleep(CERT_CHECK_INTERVAL_S)
             for connection in tuple(self._accepted):
-                connection.judge()
+                connection.verify_peer()
             for other, outgoing in self._outgoing.items():
-                if outgoing.linked and not self._is_still_member(other, outgoing.certificate):
+                if outgoing.is_connected and not self._is_still_member(other, outgoing.certificate):
                     outgoing.close()
 
     def _is_still_member(self, other: str, certificate: bytes | None) -> bool:
@@ -229,7 +231,7 @@ class Transport:
                     f"a different member responds at the address of store member {other}"
                 )
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
-            hello = msgspec.structs.replace(self._hello, claim=self._events.log_summary())
+            hello = msgspec.structs.replace(self._hello, summary=self._events.log_summary())
             _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
             outgoing.open()
             self._events.on_connected(other)
@@ -264,10 +266,10 @@ class Transport:
             raise errors.IdentityError(
                 f"the peer's greeting has the wrong protocol version, cluster or member id: {hello}"
             )
-        self._greetings[sender] += 1
+        self._connection_counts[sender] += 1
         self._events.record_level(sender, hello.level)
-        if hello.claim is not None:
-            self._events.on_log_summary(sender, hello.claim)
+        if hello.summary is not None:
+            self._events.on_log_summary(sender, hello.summary)
 
     def on_frame(self, sender: str, frame: messages.Frame) -> None:
         self._events.on_frame(sender, frame)
@@ -275,8 +277,8 @@ class Transport:
     def on_closed(self, connection: peer_connection.IncomingConnection, sender: str | None) -> None:
         self._accepted.discard(connection)
         if sender is not None:
-            self._greetings[sender] -= 1
-            if not self._greetings[sender]:
+            self._connection_counts[sender] -= 1
+            if not self._connection_counts[sender]:
                 self._events.record_level(sender, None)
 
 
@@ -291,7 +293,7 @@ class SendQueue:
         self._bytes = 0
         self._wake = asyncio.Event()
         self._idle_transport: asyncio.WriteTransport | None = None
-        self.linked = False
+        self.is_connected = False
         self.certificate: bytes | None = None
         """The peer's certificate."""
 
@@ -299,20 +301,20 @@ class SendQueue:
         self._small.clear()
         self._bulk.clear()
         self._sent = self._bytes = 0
-        self.linked = True
+        self.is_connected = True
 
     def close(self) -> None:
         """Mark the connection as closed. The queued messages are lost."""
-        self.linked = False
+        self.is_connected = False
         self._wake.set()
 
-    def put(self, data: bytes, *, bulk: bool, again: bool = False) -> None:
-        """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `again` means that
+    def put(self, data: bytes, *, bulk: bool, is_retried: bool = False) -> None:
+        """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `is_retried` means that
         the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """
         if self._try_write(data, bulk=bulk):
             return
-        if again and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
+        if is_retried and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
             return  # otherwise a slow connection that keeps breaking would restart a large entry each time
         (self._bulk if bulk else self._small).append(data)
         self._bytes += len(data)
@@ -337,7 +339,7 @@ class SendQueue:
 
     async def write_to(self, writer: asyncio.StreamWriter) -> None:
         """Write the queued messages until the connection closes."""
-        while self.linked:
+        while self.is_connected:
             if not self._small and not self._bulk:
                 self._wake.clear()
                 self._idle_transport = writer.transport

@@ -18,13 +18,13 @@ def member(
     *terms: int, members: tuple[str, ...] = (ONE, TWO, THREE), term: int = 0, vote: str | None = None
 ) -> core.Core:
     """A member whose log holds entries of these terms."""
-    held = log.Log(log.NOTHING, entries(1, *terms))
-    made = core.Core(ONE, members, held, (term or max(terms, default=0), vote), lambda: 0.5)
-    made.start(0.0)
-    return made
+    raft_log = log.Log(log.NOTHING, entries(1, *terms))
+    node = core.Core(ONE, members, raft_log, (term or max(terms, default=0), vote), lambda: 0.5)
+    node.start(0.0)
+    return node
 
 
-def got(
+def receive(
     machine: core.Core, sender: str, message: messages.Message, now: float = 0.1
 ) -> tuple[messages.Output, ...]:
     return machine.handle(messages.Received(sender, message), now)
@@ -42,23 +42,23 @@ def append(
 
 def leader(*terms: int, members: tuple[str, ...] = (ONE, TWO, THREE)) -> core.Core:
     """Return a newly elected leader whose initial no-op entry is durable."""
-    made = member(*terms, members=members)
-    made.handle(messages.Tick(), 9.0)
+    node = member(*terms, members=members)
+    node.handle(messages.Tick(), 9.0)
     needed = len(members) // 2
     for other in members[1 : 1 + needed]:
-        got(made, other, messages.VoteResponse(made.term + 1, granted=True, pre=True), 9.0)
+        receive(node, other, messages.VoteResponse(node.term + 1, granted=True, pre=True), 9.0)
     for other in members[1 : 1 + needed]:
-        got(made, other, messages.VoteResponse(made.term, granted=True), 9.0)
-    assert made.lead is not None
-    made.handle(messages.Persisted(made.log.last), 9.0)
-    return made
+        receive(node, other, messages.VoteResponse(node.term, granted=True), 9.0)
+    assert node.leader_state is not None
+    node.handle(messages.Persisted(node.log.last), 9.0)
+    return node
 
 
 @pytest.mark.parametrize("commit", [0, 1, 3])
 def test_duplicate_old_append_does_not_truncate_later_entries(commit: int) -> None:
     follower = member()
-    got(follower, TWO, append(1, (0, 0), 1, 1, 1, commit=commit))
-    outputs = got(follower, TWO, append(1, (0, 0), 1))
+    receive(follower, TWO, append(1, (0, 0), 1, 1, 1, commit=commit))
+    outputs = receive(follower, TWO, append(1, (0, 0), 1))
     assert follower.log.last == log.Position(3, 1)
     assert not any(isinstance(o, messages.Persist) for o in outputs)
     assert sent(outputs) == [(TWO, messages.AppendResponse(1, success=True, index=1, round=0))]
@@ -66,7 +66,7 @@ def test_duplicate_old_append_does_not_truncate_later_entries(commit: int) -> No
 
 def test_log_is_truncated_only_at_a_conflict_and_the_truncation_is_persisted() -> None:
     follower = member(1, 1, 1)
-    outputs = got(follower, TWO, append(2, (1, 1), 2))
+    outputs = receive(follower, TWO, append(2, (1, 1), 2))
     assert follower.log.last == log.Position(2, 2)
     (persist,) = (o for o in outputs if isinstance(o, messages.Persist) and o.entries)
     assert persist.cut == log.Position(1, 1)
@@ -74,21 +74,21 @@ def test_log_is_truncated_only_at_a_conflict_and_the_truncation_is_persisted() -
 
 def test_follower_does_not_commit_beyond_the_matched_index() -> None:
     follower = member(1, 1, 1)
-    outputs = got(follower, TWO, append(2, (1, 1), commit=3))
+    outputs = receive(follower, TWO, append(2, (1, 1), commit=3))
     assert [o.entries for o in outputs if isinstance(o, messages.Commit)] == [entries(1, 1)]
 
 
 def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None:
     voter = member(1)
-    outputs = got(voter, TWO, messages.VoteRequest(2, log.Position(1, 1)))
+    outputs = receive(voter, TWO, messages.VoteRequest(2, log.Position(1, 1)))
     persist = next(o for o in outputs if isinstance(o, messages.Persist) and o.vote == TWO)
     assert outputs.index(persist) < len(outputs) - 1
     assert sent(outputs)[-1] == (TWO, messages.VoteResponse(2, granted=True))
-    assert sent(got(voter, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
+    assert sent(receive(voter, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
         (THREE, messages.VoteResponse(2, granted=False))
     ]
     again = member(1, term=2, vote=TWO)
-    assert sent(got(again, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
+    assert sent(receive(again, THREE, messages.VoteRequest(2, log.Position(9, 1)))) == [
         (THREE, messages.VoteResponse(2, granted=False))
     ]
 
@@ -98,7 +98,7 @@ def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None
 )
 def test_candidate_whose_log_is_not_up_to_date_gets_no_vote(last: tuple[int, int], granted: bool) -> None:
     voter = member(1, 1, 1)
-    assert sent(got(voter, TWO, messages.VoteRequest(2, log.Position(*last))))[-1] == (
+    assert sent(receive(voter, TWO, messages.VoteRequest(2, log.Position(*last))))[-1] == (
         TWO,
         messages.VoteResponse(2, granted=granted),
     )
@@ -108,116 +108,119 @@ def test_the_same_vote_twice_counts_once() -> None:
     candidate = member(members=(ONE, TWO, THREE, FOUR, FIVE))
     candidate.handle(messages.Tick(), 9.0)
     for _ in range(3):
-        got(candidate, TWO, messages.VoteResponse(1, granted=True, pre=True), 9.0)
+        receive(candidate, TWO, messages.VoteResponse(1, granted=True, pre=True), 9.0)
     assert candidate.term == 0
-    got(candidate, THREE, messages.VoteResponse(1, granted=True, pre=True), 9.0)
+    receive(candidate, THREE, messages.VoteResponse(1, granted=True, pre=True), 9.0)
     assert candidate.term == 1
     for _ in range(3):
-        got(candidate, TWO, messages.VoteResponse(1, granted=True), 9.0)
-    assert candidate.lead is None
-    got(candidate, FOUR, messages.VoteResponse(1, granted=True), 9.0)
-    assert candidate.lead is not None
+        receive(candidate, TWO, messages.VoteResponse(1, granted=True), 9.0)
+    assert candidate.leader_state is None
+    receive(candidate, FOUR, messages.VoteResponse(1, granted=True), 9.0)
+    assert candidate.leader_state is not None
 
 
 def test_votes_of_another_term_or_of_a_non_member_are_ignored() -> None:
     candidate = member()
     candidate.handle(messages.Tick(), 9.0)
-    assert got(candidate, "stranger", messages.VoteResponse(1, granted=True, pre=True), 9.0) == ()
-    got(candidate, TWO, messages.VoteResponse(7, granted=True, pre=True), 9.0)
-    got(candidate, TWO, messages.VoteResponse(1, granted=True, pre=False), 9.0)
+    assert receive(candidate, "non-member", messages.VoteResponse(1, granted=True, pre=True), 9.0) == ()
+    receive(candidate, TWO, messages.VoteResponse(7, granted=True, pre=True), 9.0)
+    receive(candidate, TWO, messages.VoteResponse(1, granted=True, pre=False), 9.0)
     assert candidate.term == 0
 
 
 def test_partitioned_member_does_not_disrupt_a_healthy_leader() -> None:
     follower = member(1)
-    got(follower, TWO, append(1, (1, 1)), 5.0)
-    assert got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1) == ()
-    assert got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1), pre=True), 5.1) == ()
+    receive(follower, TWO, append(1, (1, 1)), 5.0)
+    assert receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1) == ()
+    assert receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1), pre=True), 5.1) == ()
     assert follower.term == 1
     assert (
-        sent(got(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1 + core.ELECTION_S)) != []
+        sent(receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1 + core.ELECTION_S))
+        != []
     )
 
 
 def test_pre_vote_changes_neither_term_nor_vote() -> None:
     voter = member(1)
-    outputs = got(voter, TWO, messages.VoteRequest(2, log.Position(1, 1), pre=True))
+    outputs = receive(voter, TWO, messages.VoteRequest(2, log.Position(1, 1), pre=True))
     assert sent(outputs) == [(TWO, messages.VoteResponse(2, granted=True, pre=True))]
     assert not any(isinstance(o, messages.Persist) for o in outputs)
     assert voter.term == 1
 
 
 def test_response_from_another_term_is_not_an_acknowledgement() -> None:
-    chief = leader(1)
-    outputs = got(chief, TWO, messages.AppendResponse(chief.term - 1, success=True, index=2, round=9))
+    node = leader(1)
+    outputs = receive(node, TWO, messages.AppendResponse(node.term - 1, success=True, index=2, round=9))
     assert outputs == ()
-    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=2, round=0))
+    outputs = receive(node, TWO, messages.AppendResponse(node.term, success=True, index=2, round=0))
     assert any(isinstance(o, messages.Commit) for o in outputs)
 
 
 def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
-    chief = leader(1, 1, members=(ONE, TWO, THREE, FOUR, FIVE))
+    node = leader(1, 1, members=(ONE, TWO, THREE, FOUR, FIVE))
     for other in (TWO, THREE, FOUR):
-        outputs = got(chief, other, messages.AppendResponse(chief.term, success=True, index=2, round=0))
+        outputs = receive(node, other, messages.AppendResponse(node.term, success=True, index=2, round=0))
         assert not any(isinstance(o, messages.Commit) for o in outputs)
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=3, round=0))
-    outputs = got(chief, THREE, messages.AppendResponse(chief.term, success=True, index=3, round=0))
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=3, round=0))
+    outputs = receive(node, THREE, messages.AppendResponse(node.term, success=True, index=3, round=0))
     (commit,) = (o for o in outputs if isinstance(o, messages.Commit))
     assert [e.index for e in commit.entries] == [1, 2, 3]
 
 
 def test_leader_counts_its_own_entry_only_after_it_is_durable() -> None:
-    chief = leader()
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
-    outputs = chief.handle(messages.Propose(((1, b"x"),)), 9.1)
+    node = leader()
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
+    outputs = node.handle(messages.Propose(((1, b"x"),)), 9.1)
     assert [type(o) for o in outputs][:2] == [messages.Persist, messages.Accepted]
     lone = leader(members=(ONE, TWO, THREE, FOUR, FIVE))
     for other in (TWO, THREE):
-        got(lone, other, messages.AppendResponse(lone.term, success=True, index=1, round=0))
+        receive(lone, other, messages.AppendResponse(lone.term, success=True, index=1, round=0))
     lone.handle(messages.Propose(((1, b"x"),)), 9.1)
     for other in (TWO, THREE):
-        outputs = got(lone, other, messages.AppendResponse(lone.term, success=True, index=2, round=0))
+        outputs = receive(lone, other, messages.AppendResponse(lone.term, success=True, index=2, round=0))
     assert not any(isinstance(o, messages.Commit) for o in outputs)
     assert any(isinstance(o, messages.Commit) for o in lone.handle(messages.Persisted(lone.log.last), 9.1))
 
 
 def test_a_read_waits_for_a_quorum_that_responded_after_the_request() -> None:
-    chief = leader()
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
-    outputs = chief.handle(messages.Read(7), 9.1)
-    (beat, _other) = (m for _to, m in sent(outputs) if isinstance(m, messages.AppendEntries))
+    node = leader()
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
+    outputs = node.handle(messages.Read(7), 9.1)
+    (heartbeat, _other) = (m for _to, m in sent(outputs) if isinstance(m, messages.AppendEntries))
     assert not any(isinstance(o, messages.ReadReady) for o in outputs)
-    outputs = got(
-        chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=beat.round - 1)
+    outputs = receive(
+        node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round - 1)
     )
     assert not any(isinstance(o, messages.ReadReady) for o in outputs)
-    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=beat.round))
+    outputs = receive(
+        node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round)
+    )
     assert messages.ReadReady(7, 1) in outputs
 
 
 def test_leader_serves_no_read_before_it_commits_an_entry_of_its_term() -> None:
-    chief = leader(1)
-    chief.handle(messages.Read(7), 9.1)
-    outputs = got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=5))
+    node = leader(1)
+    node.handle(messages.Read(7), 9.1)
+    outputs = receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=5))
     assert not any(isinstance(o, messages.ReadReady) for o in outputs)
 
 
 def test_leader_without_a_quorum_steps_down_and_rejects_pending_reads() -> None:
-    chief = leader()
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
-    chief.handle(messages.Read(7), 9.1)
-    outputs = chief.handle(messages.Tick(), 9.1 + core.QUORUM_S)
+    node = leader()
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
+    node.handle(messages.Read(7), 9.1)
+    outputs = node.handle(messages.Tick(), 9.1 + core.QUORUM_S)
     assert messages.Declined(7) in outputs
-    assert messages.LeaderChanged(chief.term, None, leading=False) in outputs
-    assert chief.handle(messages.Propose(((8, b"x"),)), 11.0) == (messages.Declined(8),)
-    assert chief.handle(messages.Read(9), 11.0) == (messages.Declined(9),)
+    assert messages.LeaderChanged(node.term, None, leading=False) in outputs
+    assert node.handle(messages.Propose(((8, b"x"),)), 11.0) == (messages.Declined(8),)
+    assert node.handle(messages.Read(9), 11.0) == (messages.Declined(9),)
 
 
 def test_a_slow_follower_has_a_bounded_amount_in_flight() -> None:
-    chief = leader()
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
+    node = leader()
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
     big = bytes(leadership.APPEND_BYTES)
-    outputs = chief.handle(messages.Propose(tuple((at, big) for at in range(100))), 9.1)
+    outputs = node.handle(messages.Propose(tuple((at, big) for at in range(100))), 9.1)
     count = sum(
         len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.AppendEntries)
     )
@@ -225,27 +228,33 @@ def test_a_slow_follower_has_a_bounded_amount_in_flight() -> None:
 
 
 def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -> None:
-    chief = leader(1)
-    got(chief, TWO, messages.AppendResponse(chief.term, success=True, index=1, round=0))
-    got(chief, THREE, messages.AppendResponse(chief.term, success=True, index=2, round=0))
-    assert sent(chief.handle(messages.Resign(), 9.2)) == [(THREE, messages.Succeed(chief.term))]
-    assert chief.lead is not None, "it goes on until another has won"
-    assert member(1).handle(messages.Resign(), 9.2) == ()
-    assert chief.handle(messages.Resign(TWO), 9.2) == (), "it lacks an entry, and would not be elected"
-    assert sent(chief.handle(messages.Resign(THREE), 9.2)) == [(THREE, messages.Succeed(chief.term))]
+    node = leader(1)
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
+    receive(node, THREE, messages.AppendResponse(node.term, success=True, index=2, round=0))
+    assert sent(node.handle(messages.TransferLeadership(), 9.2)) == [(THREE, messages.TimeoutNow(node.term))]
+    assert node.leader_state is not None, "it remains the leader until another member is elected"
+    assert member(1).handle(messages.TransferLeadership(), 9.2) == ()
+    assert node.handle(messages.TransferLeadership(TWO), 9.2) == (), (
+        "it lacks an entry, and would not be elected"
+    )
+    assert sent(node.handle(messages.TransferLeadership(THREE), 9.2)) == [
+        (THREE, messages.TimeoutNow(node.term))
+    ]
 
 
 def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader() -> None:
-    successor = member(1)
-    got(successor, TWO, append(1, (1, 1)), 5.0)
-    outputs = got(successor, TWO, messages.Succeed(1), 5.1)
-    ask = messages.VoteRequest(2, log.Position(1, 1), bidden=True)
-    assert sent(outputs) == [(TWO, ask), (THREE, ask)]
+    transferee = member(1)
+    receive(transferee, TWO, append(1, (1, 1)), 5.0)
+    outputs = receive(transferee, TWO, messages.TimeoutNow(1), 5.1)
+    request = messages.VoteRequest(2, log.Position(1, 1), is_transfer=True)
+    assert sent(outputs) == [(TWO, request), (THREE, request)]
     voter = member(1)
-    got(voter, TWO, append(1, (1, 1)), 5.0)
-    assert sent(got(voter, ONE, ask, 5.1)) == []  # a member ignores its own messages
-    assert sent(got(voter, THREE, ask, 5.1)) == [(THREE, messages.VoteResponse(2, granted=True))]
-    assert got(successor, TWO, messages.Succeed(1), 5.2) == (), "the word of a term that is over"
+    receive(voter, TWO, append(1, (1, 1)), 5.0)
+    assert sent(receive(voter, ONE, request, 5.1)) == []  # a member ignores its own messages
+    assert sent(receive(voter, THREE, request, 5.1)) == [(THREE, messages.VoteResponse(2, granted=True))]
+    assert receive(transferee, TWO, messages.TimeoutNow(1), 5.2) == (), (
+        "a TimeoutNow from an earlier term is ignored"
+    )
 
 
 def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
@@ -263,77 +272,79 @@ def test_every_input_and_message_has_a_handler() -> None:
     assert set(core._MESSAGES) == set(messages.Message.__args__)
 
 
-def answered(machine: core.Core, other: str, now: float, *, full: bool = False) -> None:
+def acknowledge_log(machine: core.Core, other: str, now: float, *, full: bool = False) -> None:
     """Make a follower acknowledge the whole log and report whether its disk is full."""
-    assert machine.lead is not None
-    answer = messages.AppendResponse(
+    assert machine.leader_state is not None
+    response = messages.AppendResponse(
         machine.term, success=True, index=machine.log.last.index, round=0, full=full
     )
-    got(machine, other, answer, now)
+    receive(machine, other, response, now)
 
 
-def handed_to(outputs: tuple[messages.Output, ...]) -> list[str]:
-    return [to for to, message in sent(outputs) if isinstance(message, messages.Succeed)]
+def transferees(outputs: tuple[messages.Output, ...]) -> list[str]:
+    return [to for to, message in sent(outputs) if isinstance(message, messages.TimeoutNow)]
 
 
 def test_a_leader_with_a_full_disk_transfers_to_an_up_to_date_member_with_free_space() -> None:
-    first = leader(1)
-    answered(first, THREE, 9.1)
-    answered(first, TWO, 9.1, full=True)
-    assert handed_to(first.handle(messages.DiskSpaceChanged(full=True), 9.1)) == [], (
-        "one member with room is no majority"
+    node = leader(1)
+    acknowledge_log(node, THREE, 9.1)
+    acknowledge_log(node, TWO, 9.1, full=True)
+    assert transferees(node.handle(messages.DiskSpaceChanged(full=True), 9.1)) == [], (
+        "one member with free space is no majority"
     )
-    answered(first, TWO, 9.3)
-    assert handed_to(first.handle(messages.Tick(), 9.4)) == [THREE]
-    assert handed_to(first.handle(messages.DiskSpaceChanged(full=False), 9.5)) == []
+    acknowledge_log(node, TWO, 9.3)
+    assert transferees(node.handle(messages.Tick(), 9.4)) == [THREE]
+    assert transferees(node.handle(messages.DiskSpaceChanged(full=False), 9.5)) == []
 
 
 def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_space() -> None:
-    first = leader(1, members=(ONE, TWO, THREE, FOUR, FIVE))
+    node = leader(1, members=(ONE, TWO, THREE, FOUR, FIVE))
     for other, full in ((TWO, False), (THREE, False), (FOUR, True), (FIVE, False)):
-        answered(first, other, 9.1, full=full)
-    first.handle(messages.Propose(((1, b"x"),)), 9.1)
-    assert handed_to(first.handle(messages.DiskSpaceChanged(full=True), 9.1)) == []
-    answered(first, TWO, 9.1)
-    answered(first, FOUR, 9.1, full=True)
-    assert handed_to(first.handle(messages.Tick(), 9.2)) == [TWO]
-    assert handed_to(first.handle(messages.Resign(FOUR), 9.2)) == [], "also not on behalf of its callers"
+        acknowledge_log(node, other, 9.1, full=full)
+    node.handle(messages.Propose(((1, b"x"),)), 9.1)
+    assert transferees(node.handle(messages.DiskSpaceChanged(full=True), 9.1)) == []
+    acknowledge_log(node, TWO, 9.1)
+    acknowledge_log(node, FOUR, 9.1, full=True)
+    assert transferees(node.handle(messages.Tick(), 9.2)) == [TWO]
+    assert transferees(node.handle(messages.TransferLeadership(FOUR), 9.2)) == [], (
+        "also not on behalf of its callers"
+    )
 
 
 def test_member_with_a_full_disk_delays_its_campaign() -> None:
     follower = member(1)
     follower.handle(messages.DiskSpaceChanged(full=True), 0.1)
-    got(follower, TWO, append(1, (1, 1)), 5.0)
-    assert follower.deadline > 5.0 + 2 * core.ELECTION_S, "the others stand within two time-outs"
+    receive(follower, TWO, append(1, (1, 1)), 5.0)
+    assert follower.deadline > 5.0 + 2 * core.ELECTION_S, "the others campaign within two election timeouts"
     assert sent(follower.handle(messages.Tick(), follower.deadline)), "without them it leads all the same"
 
 
 def test_proposals_are_rejected_while_no_majority_has_disk_space() -> None:
-    first = leader(1)
+    node = leader(1)
     for other in (TWO, THREE):
-        answered(first, other, 9.1)
-    assert not first.is_quorum_disk_full(9.1)
-    answered(first, TWO, 9.1, full=True)
-    assert not first.is_quorum_disk_full(9.1), "this member and the third have room"
-    answered(first, THREE, 9.1, full=True)
-    assert first.is_quorum_disk_full(9.1)
-    answered(first, THREE, 9.1)
-    assert not first.is_quorum_disk_full(9.1)
-    first.handle(messages.DiskSpaceChanged(full=True), 9.1)
-    assert first.is_quorum_disk_full(9.1)
+        acknowledge_log(node, other, 9.1)
+    assert not node.is_quorum_disk_full(9.1)
+    acknowledge_log(node, TWO, 9.1, full=True)
+    assert not node.is_quorum_disk_full(9.1), "this member and the third have free space"
+    acknowledge_log(node, THREE, 9.1, full=True)
+    assert node.is_quorum_disk_full(9.1)
+    acknowledge_log(node, THREE, 9.1)
+    assert not node.is_quorum_disk_full(9.1)
+    node.handle(messages.DiskSpaceChanged(full=True), 9.1)
+    assert node.is_quorum_disk_full(9.1)
 
 
 def test_a_read_after_the_check_of_a_suspected_loss_does_not_wait_for_the_next_heartbeat() -> None:
-    made = leader(1)
-    last = made.log.last.index
+    node = leader(1)
+    last = node.log.last.index
     for other in (TWO, THREE):
-        got(made, other, messages.AppendResponse(made.term, success=True, index=last, round=0), 9.0)
+        receive(node, other, messages.AppendResponse(node.term, success=True, index=last, round=0), 9.0)
     for _ in range(2):
-        got(made, TWO, messages.AppendResponse(made.term, success=False, index=0, round=0), 9.0)
-    assert made.lead is not None
-    assert made.lead.others[TWO].denied == 1
-    got(made, TWO, messages.AppendResponse(made.term, success=True, index=last, round=1), 9.0)
-    requests = sent(made.handle(messages.Read(7), 9.0))
+        receive(node, TWO, messages.AppendResponse(node.term, success=False, index=0, round=0), 9.0)
+    assert node.leader_state is not None
+    assert node.leader_state.others[TWO].loss_check_round == 1
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=last, round=1), 9.0)
+    requests = sent(node.handle(messages.Read(7), 9.0))
     assert [(to, message.round) for to, message in requests] == [(TWO, 2), (THREE, 2)]
-    confirmation = messages.AppendResponse(made.term, success=True, index=last, round=2)
-    assert messages.ReadReady(7, last) in got(made, THREE, confirmation, 9.0)
+    confirmation = messages.AppendResponse(node.term, success=True, index=last, round=2)
+    assert messages.ReadReady(7, last) in receive(node, THREE, confirmation, 9.0)

@@ -33,7 +33,7 @@ async def test_the_next_append_replaces_an_announcement_and_the_last_one_is_stil
 
 async def test_another_message_does_not_overtake_an_announcement():
     sender, sent = create_sender()
-    outputs = (append(1, may_wait=True), messages.Send("b", messages.Succeed(1)))
+    outputs = (append(1, may_wait=True), messages.Send("b", messages.TimeoutNow(1)))
     for output in outputs:
         sender.send(output)
     assert sent == [output.message for output in outputs]

@@ -58,7 +58,7 @@ def test_entries_term_and_vote_survive_reopening() -> None:
     disk = store_disk.FakeFiles()
     written(disk, 3).append(2, "m1", None, [])
     recovered = found(disk)
-    assert [e.index for e in recovered.held.entries] == [1, 2, 3]
+    assert [e.index for e in recovered.raft_log.entries] == [1, 2, 3]
     assert (recovered.term, recovered.vote, recovered.identity) == (2, "m1", IDENTITY)
 
 
@@ -67,7 +67,7 @@ def test_truncation_removes_the_suffix_and_new_entries_replace_it() -> None:
     writer = written(disk, 3)
     writer.append(2, None, log.Position(1, 1), [entry(2, b"other", 2)])
     writer.sync()
-    assert [(e.index, e.data) for e in found(disk).held.entries] == [(1, b"entry 1"), (2, b"other")]
+    assert [(e.index, e.data) for e in found(disk).raft_log.entries] == [(1, b"entry 1"), (2, b"other")]
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -77,8 +77,10 @@ def test_torn_batch_of_many_records_is_truncated_and_not_reported_as_damage(seed
     writer.append(1, "m1", None, [entry(7 + at, bytes([at]) * 700) for at in range(8)])
     disk.power_cut(random.Random(seed))
     recovered = found(disk)
-    assert len(recovered.held.entries) >= 6
-    assert [e.index for e in recovered.held.entries] == list(range(1, len(recovered.held.entries) + 1))
+    assert len(recovered.raft_log.entries) >= 6
+    assert [e.index for e in recovered.raft_log.entries] == list(
+        range(1, len(recovered.raft_log.entries) + 1)
+    )
 
 
 def test_every_flipped_byte_before_the_last_batch_is_refused() -> None:
@@ -94,7 +96,7 @@ def test_every_flipped_byte_before_the_last_batch_is_refused() -> None:
         with pytest.raises(errors.DamagedError):
             journal.check(disk)
         flip(disk, name, at)
-    assert len(journal.check(disk).held.entries) == 5
+    assert len(journal.check(disk).raft_log.entries) == 5
 
 
 def test_value_that_contains_a_journal_does_not_make_a_torn_tail_count_as_damage() -> None:
@@ -104,7 +106,7 @@ def test_value_that_contains_a_journal_does_not_make_a_torn_tail_count_as_damage
     writer.append(1, "m1", None, [entry(4, copy * 3)])
     name = journal_name(disk)
     disk.change(name, lambda data: data.__setitem__(len(copy) + 3, data[len(copy) + 3] ^ 1))
-    assert len(found(disk).held.entries) == 3
+    assert len(found(disk).raft_log.entries) == 3
 
 
 def test_a_full_disk_refuses_before_anything_is_written_and_recovers() -> None:
@@ -121,7 +123,7 @@ def test_a_full_disk_refuses_before_anything_is_written_and_recovers() -> None:
     writer.reserve(big)
     writer.append(2, "m1", None, [entry(2, b"x" * big, 2)])
     writer.sync()
-    assert len(found(disk).held.entries) == 2
+    assert len(found(disk).raft_log.entries) == 2
 
 
 def test_a_torn_tail_on_a_full_disk_leaves_room_for_term_and_vote(tmp_path: pathlib.Path) -> None:
@@ -137,7 +139,7 @@ def test_a_torn_tail_on_a_full_disk_leaves_room_for_term_and_vote(tmp_path: path
     (tmp_path / name).write_bytes(whole[:end] + b"torn" + whole[end + 4 :])
 
     writer, recovered = journal.open_journal(disk, store_disk.SeededRandom(3))
-    assert [one.index for one in recovered.held.entries] == [1]
+    assert [one.index for one in recovered.raft_log.entries] == [1]
     assert writer.has_space(0)
     assert (tmp_path / name).read_bytes() == whole
     writer.close()
@@ -151,7 +153,7 @@ def test_a_full_disk_does_not_stop_a_journal_from_growing_past_its_usual_size() 
     writer.start_new_file()
     writer.append(1, "m1", None, [entry(2)])
     writer.sync()
-    assert len(found(disk).held.entries) == 2
+    assert len(found(disk).raft_log.entries) == 2
 
 
 def test_files_covered_by_a_snapshot_are_removed_and_the_rest_is_readable() -> None:
@@ -161,11 +163,11 @@ def test_files_covered_by_a_snapshot_are_removed_and_the_rest_is_readable() -> N
     writer.append(1, "m1", None, [entry(4)])
     writer.sync()
     writer.drop_before(2)
-    assert len(found(disk).held.entries) == 4
+    assert len(found(disk).raft_log.entries) == 4
     writer.drop_before(3)
     recovered = found(disk)
-    assert recovered.held.prev == log.Position(3, 1)
-    assert [e.index for e in recovered.held.entries] == [4]
+    assert recovered.raft_log.prev == log.Position(3, 1)
+    assert [e.index for e in recovered.raft_log.entries] == [4]
 
 
 def test_gap_between_journal_files_is_rejected() -> None:
@@ -254,8 +256,8 @@ class Life:
         if not journal.exists(self.disk):
             recovery.create_member(self.disk, IDENTITY, store_disk.SeededRandom(1))
         opened = recovery.open_member(self.disk, CLUSTER, store_disk.SeededRandom(2))
-        state, index = opened.state, opened.held.last.index
-        for e in opened.held.between(opened.held.prev.index + 1, index):
+        state, index = opened.state, opened.raft_log.last.index
+        for e in opened.raft_log.between(opened.raft_log.prev.index + 1, index):
             state, _result = mvcc.apply(state, commands.decode(e.data))
         writer = opened.writer
         for step in range(6):
@@ -306,10 +308,10 @@ def _check_life(disk: store_disk.FakeFiles, promised: int) -> None:
         Life(disk).run()
         return
     opened = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(4))
-    last = opened.held.last.index
+    last = opened.raft_log.last.index
     assert last >= promised
     state = opened.state
-    for e in opened.held.between(opened.held.prev.index + 1, last):
+    for e in opened.raft_log.between(opened.raft_log.prev.index + 1, last):
         state, _result = mvcc.apply(state, commands.decode(e.data))
     assert state.revision == last
     opened.writer.close()
@@ -330,9 +332,9 @@ def test_unsynced_records_of_a_killed_process_are_durable_after_reopening(seed: 
     disk = store_disk.FakeFiles()
     writer = written(disk, 2)
     writer.append(1, "m1", None, [entry(3, b"x" * 2000)])
-    assert len(found(disk).held.entries) == 3
+    assert len(found(disk).raft_log.entries) == 3
     disk.power_cut(random.Random(seed))
-    assert len(found(disk).held.entries) == 3
+    assert len(found(disk).raft_log.entries) == 3
 
 
 def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_removed() -> None:
@@ -342,10 +344,10 @@ def test_snapshot_that_kept_later_entries_is_replayed_after_their_file_was_remov
     writer.record_snapshot(log.Position(33, 1), log.Position(39, 1))
     writer.append(1, "m1", None, [entry(40), entry(41)])
     writer.sync()
-    assert [e.index for e in found(disk).held.entries] == list(range(34, 42))
+    assert [e.index for e in found(disk).raft_log.entries] == list(range(34, 42))
     writer.drop_before(40)
     recovered = found(disk)
-    assert (recovered.held.prev, recovered.held.last) == (log.Position(39, 1), log.Position(41, 1))
+    assert (recovered.raft_log.prev, recovered.raft_log.last) == (log.Position(39, 1), log.Position(41, 1))
 
 
 def test_truncation_is_replayed_after_the_files_with_the_truncated_entries_were_removed() -> None:
@@ -360,7 +362,7 @@ def test_truncation_is_replayed_after_the_files_with_the_truncated_entries_were_
     writer.drop_before(9)
     assert len(disk.names()) == 2, "the file that begins behind entry 9 is the first now"
     recovered = found(disk)
-    assert (recovered.held.prev, recovered.held.last) == (log.Position(6, 1), log.Position(14, 2))
+    assert (recovered.raft_log.prev, recovered.raft_log.last) == (log.Position(6, 1), log.Position(14, 2))
 
 
 def test_truncation_below_the_snapshot_is_reported_as_damage() -> None:
@@ -380,4 +382,4 @@ def test_snapshot_that_kept_no_entries_resets_the_log() -> None:
     writer.append(1, "m1", None, [entry(10)])
     writer.sync()
     recovered = found(disk)
-    assert (recovered.held.prev, recovered.held.last) == (log.Position(9, 1), log.Position(10, 1))
+    assert (recovered.raft_log.prev, recovered.raft_log.last) == (log.Position(9, 1), log.Position(10, 1))

@@ -14,27 +14,27 @@ from tests.unit.coordinator.store.test_raft_core import (
     TWO,
     append,
     entries,
-    got,
     leader,
     member,
+    receive,
     sent,
 )
 
 
 def test_committed_entry_is_not_truncated_for_a_leader_that_lacks_it() -> None:
     kept = member(1, 1, 1)
-    kept.known = 2
-    assert sent(got(kept, TWO, append(2, (1, 1), 2))) == []
+    kept.persisted_commit = 2
+    assert sent(receive(kept, TWO, append(2, (1, 1), 2))) == []
     assert kept.log.last == log.Position(3, 1)
-    assert kept.apart == {TWO: log.Position(2, 2)}
+    assert kept.conflicting_members == {TWO: log.Position(2, 2)}
 
 
 def test_entry_not_known_to_be_committed_is_truncated_as_usual() -> None:
     kept = member(1, 1, 1)
-    kept.known = 2
-    got(kept, TWO, append(2, (2, 1), 2))
+    kept.persisted_commit = 2
+    receive(kept, TWO, append(2, (2, 1), 2))
     assert kept.log.last == log.Position(3, 2)
-    assert kept.apart == {}
+    assert kept.conflicting_members == {}
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_member_has_every_committed_entry_after_a_read_barrier(
     committed: tuple[int, int], lost: bool
 ) -> None:
     leads = leader(1, 1, 1)
-    got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=4, round=0), 9.0)
+    receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=4, round=0), 9.0)
     claims = {THREE: messages.LogSummary(1, committed[0], log.Position(*committed))}
     assert bool(lost_commits.find_missing(leads, claims, ())) is lost
     assert bool(lost_commits.find_missing(leads, {}, [port.CommitPoint("", *committed)])) is lost
@@ -54,49 +54,50 @@ def test_member_has_every_committed_entry_after_a_read_barrier(
 
 def test_members_with_a_diverged_log_are_ignored_until_they_discard_it() -> None:
     kept = member(1, 1, 1)
-    kept.known = 3
+    kept.persisted_commit = 3
     kept.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(5, 2, log.Position(2, 4))), 0.1)
     assert kept.is_isolated, "nobody leads it"
-    assert got(kept, TWO, append(5, (2, 4), 4)) == ()
-    got(kept, THREE, append(6, (3, 1)))
+    assert receive(kept, TWO, append(5, (2, 4), 4)) == ()
+    receive(kept, THREE, append(6, (3, 1)))
     assert not kept.is_isolated, "a majority shares its history"
     kept.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(5, 40, log.Position(40, 5))), 0.2)
-    assert TWO in kept.apart, "it went on with the other history"
+    assert TWO in kept.conflicting_members, "it went on with the other history"
     kept.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(5, 0, log.NOTHING)), 0.2)
-    assert kept.apart == {}
+    assert kept.conflicting_members == {}
 
 
 def test_a_member_that_lost_entries_is_notified_and_cannot_vote_until_it_has_caught_up() -> None:
     leads = leader(1, 1)
-    got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
+    receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
     greeting = messages.LogSummaryReceived(TWO, messages.LogSummary(1, 1, log.Position(1, 1)))
     reported = [message for to, message in sent(leads.handle(greeting, 9.1)) if to == TWO]
     assert messages.LostEntriesNotice(leads.term, 3, leads.log.last.term) in reported
 
     returned = member(1)
-    outputs = got(returned, TWO, messages.LostEntriesNotice(2, 3))
+    outputs = receive(returned, TWO, messages.LostEntriesNotice(2, 3))
     assert messages.CatchUp() in outputs
     holds_all = messages.VoteRequest(4, log.Position(3, 2))
-    assert any(one.granted for _to, one in sent(got(returned, THREE, holds_all, 50.0)))
+    assert any(one.granted for _to, one in sent(receive(returned, THREE, holds_all, 50.0)))
     ask = messages.VoteRequest(5, log.Position(2, 2))
-    assert not any(one.granted for _to, one in sent(got(returned, THREE, ask, 99.0)))
+    assert not any(one.granted for _to, one in sent(receive(returned, THREE, ask, 99.0)))
     returned.handle(messages.Tick(), 199.0)
     assert returned.raft_state is core.RaftState.FOLLOWER
     returned.handle(messages.CaughtUp(), 199.0)
     assert any(
-        one.granted for _to, one in sent(got(returned, THREE, msgspec.structs.replace(ask, term=6), 299.0))
+        one.granted
+        for _to, one in sent(receive(returned, THREE, msgspec.structs.replace(ask, term=6), 299.0))
     )
 
 
 def denied(leads: core.Core, round_: int) -> list[tuple[str, messages.Frame]]:
     answer = messages.AppendResponse(leads.term, success=False, index=1, round=round_)
-    return [(to, one) for to, one in sent(got(leads, TWO, answer, 9.2)) if to == TWO]
+    return [(to, one) for to, one in sent(receive(leads, TWO, answer, 9.2)) if to == TWO]
 
 
 def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notified() -> None:
     """The member's log is at least as long as what it acknowledged, so its log summary reveals no loss."""
     leads = leader(1, 1)
-    got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
+    receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
     leads.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(1, 9, log.Position(1, 1))), 9.1)
     leads.handle(messages.Reconnected(TWO), 9.1)
     ((_to, probe),) = denied(leads, 0)
@@ -107,15 +108,15 @@ def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notif
     assert messages.LostEntriesNotice(leads.term, 3, leads.term) in reported
 
     returned = member(1, 1, 1, 1)
-    assert messages.CatchUp() in got(returned, TWO, messages.LostEntriesNotice(2, 3, 2))
-    assert messages.CatchUp() not in got(member(1, 1, 2), TWO, messages.LostEntriesNotice(2, 3, 2)), (
+    assert messages.CatchUp() in receive(returned, TWO, messages.LostEntriesNotice(2, 3, 2))
+    assert messages.CatchUp() not in receive(member(1, 1, 2), TWO, messages.LostEntriesNotice(2, 3, 2)), (
         "it has the entry"
     )
 
 
 def test_member_that_reconnects_with_all_acknowledged_entries_is_not_suspected_of_loss() -> None:
     leads = leader(1, 1)
-    got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
+    receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
     assert (
         leads.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(2, 3, log.Position(3, 2))), 9.1)
         == ()
@@ -131,7 +132,7 @@ def test_commit_note_survives_reopening_and_is_a_no_op_for_older_versions() -> N
     writer.append(1, None, None, entries(4, 1))
     writer.sync()
     found = journal.check(disk)
-    assert (found.committed, found.held.last.index) == (2, 4)
+    assert (found.committed, found.raft_log.last.index) == (2, 4)
 
 
 def test_idle_store_writes_no_commit_note() -> None:
@@ -147,7 +148,7 @@ def compacted(*terms: int, at: int) -> core.Core:
     """Return a member that has committed entries of these terms, and has compacted its log up to `at`."""
     made = member(*terms)
     last = made.log.last
-    got(made, TWO, append(last.term, (last.index, last.term), commit=last.index))
+    receive(made, TWO, append(last.term, (last.index, last.term), commit=last.index))
     made.handle(messages.Snapshotted(at), 0.1)
     assert made.log.term_at(at - 1) is None
     return made
@@ -158,13 +159,13 @@ def test_conflict_with_a_compacted_entry_is_still_detected(claimed: tuple[int, i
     kept = compacted(1, 1, 3, 3, 4, at=5)
     claim = messages.LogSummary(7, 9, log.Position(*claimed))
     kept.handle(messages.LogSummaryReceived(THREE, claim), 0.1)
-    assert (THREE in kept.apart) is differs
+    assert (THREE in kept.conflicting_members) is differs
     assert bool(lost_commits.find_missing(kept, {THREE: claim}, ())) is differs
 
 
 def test_leader_reveals_where_logs_diverge_even_after_compaction() -> None:
     leads = leader(1, 1, 3, 3)
-    got(leads, TWO, messages.AppendResponse(leads.term, success=True, index=5, round=0), 9.0)
+    receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=5, round=0), 9.0)
     leads.handle(messages.Snapshotted(5), 9.0)
     leads.handle(messages.LogSummaryReceived(THREE, messages.LogSummary(2, 2, log.Position(2, 2))), 9.0)
     shown = [
@@ -175,8 +176,8 @@ def test_leader_reveals_where_logs_diverge_even_after_compaction() -> None:
     ]
     assert set(shown) == {log.Position(2, 1)}
     kept = member(1, 2)
-    kept.known = 2
-    got(kept, TWO, messages.AppendEntries(leads.term, shown[0], (), 5, 0))
+    kept.persisted_commit = 2
+    receive(kept, TWO, messages.AppendEntries(leads.term, shown[0], (), 5, 0))
     assert kept.is_isolated
 
 
@@ -194,8 +195,8 @@ def test_snapshot_from_a_diverged_log_replaces_no_committed_entry(
     terms: tuple[log.Position, ...], installed: bool
 ) -> None:
     kept = member(1, 1, 1)
-    kept.known = 3
-    got(kept, TWO, append(9, (9, 9)))
+    kept.persisted_commit = 3
+    receive(kept, TWO, append(9, (9, 9)))
     assert kept.would_discard_committed(TWO, log.Position(9, 9), terms) is not installed
     assert kept.is_isolated is not installed
 

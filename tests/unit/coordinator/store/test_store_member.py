@@ -101,7 +101,7 @@ async def test_journal_file_keeps_growing_if_a_full_disk_prevents_rotation() -> 
     assert running.stops == []
     await running.member.close()
     disk.full = False
-    last = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(4)).held.entries[-1]
+    last = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(4)).raft_log.entries[-1]
     assert last.data == put(2)
 
 

@@ -19,7 +19,7 @@ class Leading:
 
     def __init__(self) -> None:
         self.core = self.sender = self
-        self.lead = object()
+        self.leader_state = object()
         self.handed: list[str] = []
         self._index = 0
 
@@ -49,8 +49,8 @@ async def served(route: forwarding.Forwarder, sender: str, count: int) -> None:
 
 @pytest.fixture
 def leading(monkeypatch: pytest.MonkeyPatch) -> tuple[Leading, forwarding.Forwarder]:
-    monkeypatch.setattr(forwarding, "LEAD_COMMANDS", ENOUGH)
-    monkeypatch.setattr(forwarding, "LEAD_S", 0.0)
+    monkeypatch.setattr(forwarding, "TRANSFER_COMMANDS", ENOUGH)
+    monkeypatch.setattr(forwarding, "TRANSFER_AFTER_S", 0.0)
     one = Leading()
     return one, forwarding.Forwarder(cast("member.Member", one), store_disk.SeededRandom(1))
 

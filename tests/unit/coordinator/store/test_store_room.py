@@ -7,7 +7,7 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.store import commands
-from coordinator.store.backends.raft import log, messages, room
+from coordinator.store.backends.raft import disk_space, log, messages
 from coordinator.store.backends.raft.disk import files, journal
 from tests.support import store_disk
 
@@ -33,9 +33,9 @@ def fill(disk: store_disk.FakeFiles, writer: journal.Journal, free_bytes: int) -
 def test_a_member_reports_a_full_disk_while_it_still_accepts_entries_in_flight() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.DiskSpace(writer, alone=False)
+    held = disk_space.DiskSpace(writer, alone=False)
     assert not held.needs_reservation(1000, 0.0)
-    fill(disk, writer, room.AHEAD_BYTES - 1)
+    fill(disk, writer, disk_space.AHEAD_BYTES - 1)
     assert held.needs_reservation(0, 0.0)
     held.reserve(0, 0.0)
     assert (held.full, held.alarms) == (True, ("NOSPACE: the store's disk is full",))
@@ -51,7 +51,7 @@ def test_a_member_reports_a_full_disk_while_it_still_accepts_entries_in_flight()
 def test_member_accepts_as_many_entries_as_fit_on_its_disk() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.DiskSpace(writer, alone=False)
+    held = disk_space.DiskSpace(writer, alone=False)
     fill(disk, writer, 1000)
     held.reserve(3000, 0.0)
     (taken,) = held.filter_inputs([appended(500, 200, 500, 10)], 1466, 1)
@@ -64,8 +64,8 @@ def test_member_accepts_as_many_entries_as_fit_on_its_disk() -> None:
 def test_member_without_a_safety_margin_skips_elections_and_keeps_running() -> None:
     disk = store_disk.FakeFiles()
     writer = begun(disk)
-    held = room.DiskSpace(writer, alone=False)
-    fill(disk, writer, room.VITAL_BYTES - 1 - journal.MARGIN_BYTES)
+    held = disk_space.DiskSpace(writer, alone=False)
+    fill(disk, writer, disk_space.HARD_STATE_BYTES - 1 - journal.MARGIN_BYTES)
     held.reserve(0, 0.0)
     vote = messages.Received("m2", messages.VoteRequest(7, log.NOTHING))
     beats = [appended(term=term) for term in (6, 7)]
@@ -105,7 +105,7 @@ def test_journal_continues_in_the_old_file_if_no_new_file_can_be_opened(
         writer.start_new_file()
     writer.append(1, None, None, (log.Entry(1, 1, log.COMMAND, b"x"),))
     writer.sync()
-    assert journal.check(disk).held.last == log.Position(1, 1)
+    assert journal.check(disk).raft_log.last == log.Position(1, 1)
 
 
 def test_failed_directory_sync_for_a_new_journal_file_is_not_treated_as_a_full_disk(
@@ -125,5 +125,5 @@ def test_failed_directory_sync_for_a_new_journal_file_is_not_treated_as_a_full_d
 
 
 def test_leases_are_kept_while_the_disks_of_too_many_members_are_full() -> None:
-    assert room._is_lease_upkeep(commands.encode(commands.LeaseKeepalive(7)))
-    assert not room._is_lease_upkeep(commands.encode(commands.Txn(success=(commands.put(b"k", b"v"),))))
+    assert disk_space._is_lease_upkeep(commands.encode(commands.LeaseKeepalive(7)))
+    assert not disk_space._is_lease_upkeep(commands.encode(commands.Txn(success=(commands.put(b"k", b"v"),))))

@@ -28,11 +28,11 @@ class Compactor:
         self._disk = disk
         self._incoming = transfer.SnapshotReceiver(opened.directory)
         self._outgoing = transfer.SnapshotSender(opened.directory)
-        self._moving = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def is_busy(self) -> bool:
-        return self._moving.locked()
+        return self._lock.locked()
 
     async def take_snapshot(self, header: snapshot.Header, state: mvcc.State) -> None:
         """Write a snapshot and remove the journal files that it covers. Raises `OSError` on failure."""
@@ -40,7 +40,7 @@ class Compactor:
         def write() -> None:
             snapshot.write(self._opened.directory, header, snapshot.encode(header, state))
 
-        async with self._moving:
+        async with self._lock:
             await asyncio.to_thread(write)
             await self._disk.run(lambda: self._remove_covered_files(header.end.index))
 
@@ -48,27 +48,27 @@ class Compactor:
         """Save a snapshot of the state from before the upgrade to feature level `level`. Older versions of Tiercast
         can read this snapshot, so it allows a downgrade. Raises `OSError` on failure.
         """
-        async with self._moving:
+        async with self._lock:
             await asyncio.to_thread(snapshot.save_for_downgrade, self._opened.directory, level, header, state)
 
     async def run_exclusive(self, act: Callable[[], T]) -> T:
         """Run `act` in a thread, and prevent snapshot operations from changing the member's files until `act`
         returns.
         """
-        async with self._moving:
+        async with self._lock:
             return await asyncio.to_thread(act)
 
-    async def read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
+    async def read_chunk(self, request: messages.SendChunk) -> messages.InstallSnapshot | None:
         """Return the snapshot chunk to send, or None if there is no snapshot."""
-        return await self._disk.run(lambda: self._outgoing.read_chunk(wanted))
+        return await self._disk.run(lambda: self._outgoing.read_chunk(request))
 
     async def save_chunk(
-        self, term: int, piece: messages.InstallSnapshot
+        self, term: int, chunk: messages.InstallSnapshot
     ) -> messages.InstallResponse | snapshot.LoadedSnapshot | None:
         """Save a received chunk of a snapshot. Return the transfer's progress or, after the last chunk, the loaded
         snapshot. Return None if the disk is full.
         """
-        return await self._disk.run(lambda: self._incoming.save_chunk(term, piece))
+        return await self._disk.run(lambda: self._incoming.save_chunk(term, chunk))
 
     async def install(self, end: log.Position, last: log.Position) -> None:
         """Install the snapshot from the leader, and remove the files that the snapshot replaces.
@@ -80,12 +80,12 @@ class Compactor:
         def act() -> None:
             transfer.install(self._opened.directory, self._opened.writer, end, last)
 
-        async with self._moving:
+        async with self._lock:
             await self._disk.run(act)
             await self._disk.run(lambda: self._remove_covered_files(end.index))
 
     async def close(self) -> None:
-        async with self._moving:
+        async with self._lock:
             pass
         self._incoming.close()
         self._outgoing.close()

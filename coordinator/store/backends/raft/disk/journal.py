@@ -22,7 +22,7 @@ import msgspec
 from coordinator import effects, errors, names
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number, redaction, renamed_fields
 
 FORMAT: Final = 1
 RESERVE_BYTES: Final = 1024 * 1024
@@ -57,13 +57,13 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     prev: log.Position
 
 
-class JournalContent(msgspec.Struct, frozen=True):
+class JournalContent(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """The content of a journal."""
 
     identity: Identity
     term: int
     vote: str | None
-    held: log.Log
+    raft_log: log.Log
     records: int
     committed: int = 0
     """The last commit index that the journal recorded. A few later entries may have been committed too."""
@@ -111,7 +111,7 @@ class Journal:
         self._random = random
         self._header = header
         self._last = last
-        self._term, self._vote = header.term, header.vote
+        self._term, self._voted_for = header.term, header.vote
         self._starts: list[tuple[str, log.Position]] = []
         self._base = 0
         self._file: files.Appender | None = None
@@ -177,11 +177,11 @@ class Journal:
         - The new entries.
         """
         parts: list[bytes] = []
-        if (term, vote) != (self._term, self._vote):
+        if (term, vote) != (self._term, self._voted_for):
             parts.append(self._encode(records.HARD_STATE, 0, term, _ENCODER.encode(vote)))
-            self._term, self._vote = term, vote
+            self._term, self._voted_for = term, vote
         if cut is not None:
-            parts.append(self._encode(records.CUT, cut.index, cut.term, b""))
+            parts.append(self._encode(records.TRUNCATE, cut.index, cut.term, b""))
             self._last = cut
         for entry in entries:
             record = records.Record(records.ENTRY, entry.index, entry.term, bytes((entry.kind,)))
@@ -197,7 +197,7 @@ class Journal:
         truncation after the last entry, which those versions read as a no-op.
         """
         self._appender.write(
-            [self._encode(records.CUT, self._last.index, self._last.term, _ENCODER.encode(committed))]
+            [self._encode(records.TRUNCATE, self._last.index, self._last.term, _ENCODER.encode(committed))]
         )
 
     def sync(self) -> None:
@@ -216,7 +216,7 @@ class Journal:
             seq=self._header.seq + 1,
             salt=int(self._random.token(4), 16),
             term=self._term,
-            vote=self._vote,
+            vote=self._voted_for,
             prev=self._last,
         )
         self._start_segment(header)
@@ -227,7 +227,9 @@ class Journal:
         The snapshot covers the log up to the position `prev`. If the log keeps any newer entries, `last` is the
         position of the newest entry. Otherwise `last` equals `prev`.
         """
-        self._appender.write([self._encode(records.REPLACED, prev.index, prev.term, _ENCODER.encode(last))])
+        self._appender.write(
+            [self._encode(records.SNAPSHOT_INSTALLED, prev.index, prev.term, _ENCODER.encode(last))]
+        )
         self._last = last
         self.sync()
 
@@ -295,7 +297,7 @@ class Journal:
         self, starts: list[tuple[str, log.Position]], term: int, vote: str | None, end: int, *, torn: bool
     ) -> None:
         self._starts = starts
-        self._term, self._vote = term, vote
+        self._term, self._voted_for = term, vote
         self._file = self._files.open(starts[-1][0], end)
         if torn:
             self._forget_after(end)
@@ -335,7 +337,7 @@ def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journa
     for name in directory.names():
         if name.startswith(PREFIX) and name.endswith(UNFINISHED):
             directory.remove(name)
-    journal = Journal(directory, random, header, reader.held.last)
+    journal = Journal(directory, random, header, reader.raft_log.last)
     journal._resume(reader.starts, reader.term, reader.vote, reader.end, torn=reader.torn)  # noqa: SLF001 as above
     return journal, reader.recovered()
 
@@ -353,7 +355,7 @@ class _Reader:
     def __init__(self) -> None:
         self.header: Header | None = None
         self.starts: list[tuple[str, log.Position]] = []
-        self.held = log.Log(log.NOTHING)
+        self.raft_log = log.Log(log.NOTHING)
         self.floor = 0
         """The highest log index that a snapshot had replaced when the journal's records were written. No valid
         record truncates the log below this index.
@@ -377,7 +379,7 @@ class _Reader:
             offset = parsed.end
             self.records += 1
         damage = records.find_damage(data, offset, salt)
-        if damage and (damage.promised or not newest):
+        if damage and (damage.acknowledged or not newest):
             raise _damage_error(
                 name, offset, "records that were already acknowledged have an invalid checksum"
             )
@@ -386,7 +388,7 @@ class _Reader:
     def recovered(self) -> JournalContent:
         assert self.header is not None, "the journal must have at least one file"
         return JournalContent(
-            self.header.identity, self.term, self.vote, self.held, self.records, self.committed
+            self.header.identity, self.term, self.vote, self.raft_log, self.records, self.committed
         )
 
     def _take_header(self, name: str, payload: bytes) -> None:
@@ -403,9 +405,13 @@ class _Reader:
             )
         before = self.header
         if before is None:
-            self.held = log.Log(header.prev)
+            self.raft_log = log.Log(header.prev)
             self.floor = header.prev.index if header.seq == 1 else 0
-        elif (header.seq, header.identity, header.prev) != (before.seq + 1, before.identity, self.held.last):
+        elif (header.seq, header.identity, header.prev) != (
+            before.seq + 1,
+            before.identity,
+            self.raft_log.last,
+        ):
             raise _damage_error(
                 name, 0, "this journal file does not start where the previous one ends; a file may be missing"
             )
@@ -414,22 +420,22 @@ class _Reader:
         self.starts.append((name, header.prev))
 
     def _replay_record(self, name: str, offset: int, record: records.Record) -> None:
-        last = self.held.last.index
+        last = self.raft_log.last.index
         match record.kind:
             case records.HARD_STATE:
                 self.term, self.vote = record.term, _VOTES.decode(record.payload)
-            case records.CUT if record.payload and record.number == last:
+            case records.TRUNCATE if record.payload and record.number == last:
                 self.committed = max(self.committed, _INDEXES.decode(record.payload))
-            case records.CUT if self.held.prev.index <= record.number <= last:
-                self.held.truncate_from(record.number + 1)
-            case records.CUT if self.floor <= record.number < self.held.prev.index:
+            case records.TRUNCATE if self.raft_log.prev.index <= record.number <= last:
+                self.raft_log.truncate_from(record.number + 1)
+            case records.TRUNCATE if self.floor <= record.number < self.raft_log.prev.index:
                 # The truncated entries were in files that have been removed. A snapshot covers at least as many entries
                 # as those files had.
-                self.held = log.Log(log.Position(record.number, record.term))
+                self.raft_log = log.Log(log.Position(record.number, record.term))
             case records.ENTRY if record.number == last + 1 and record.payload:
                 entry = log.Entry(record.number, record.term, record.payload[0], record.payload[1:])
-                self.held.append((entry,))
-            case records.REPLACED:
+                self.raft_log.append((entry,))
+            case records.SNAPSHOT_INSTALLED:
                 self._replace(log.Position(record.number, record.term), _POSITIONS.decode(record.payload))
             case _:
                 raise _damage_error(
@@ -446,9 +452,9 @@ class _Reader:
         """
         self.floor = max(self.floor, prev.index)
         if last.index > prev.index:
-            self.held.compact(prev.index)
+            self.raft_log.compact(prev.index)
         else:
-            self.held = log.Log(prev)
+            self.raft_log = log.Log(prev)
 
 
 def _read_all(directory: files.Files) -> _Reader:

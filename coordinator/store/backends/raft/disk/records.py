@@ -23,11 +23,11 @@ HEAD_BYTES: Final = _LEAD.size + _CHECKED.size
 # Record kinds. These numbers are stored in files and must never change.
 HEADER: Final = 1
 ENTRY: Final = 2
-CUT: Final = 3
+TRUNCATE: Final = 3
 HARD_STATE: Final = 4
 CHUNK: Final = 5
 END: Final = 6
-REPLACED: Final = 7
+SNAPSHOT_INSTALLED: Final = 7
 
 
 class Record(NamedTuple):
@@ -45,12 +45,12 @@ class DecodedRecord(NamedTuple):
 
 
 class Damage(NamedTuple):
-    """The file offset of an invalid record. `promised` says whether the damage affects data that had been
+    """The file offset of an invalid record. `acknowledged` says whether the damage affects data that had been
     acknowledged.
     """
 
     offset: int
-    promised: bool
+    acknowledged: bool
 
 
 def encode(record: Record, salt: int, base: int) -> bytes:
@@ -84,9 +84,9 @@ def find_damage(data: bytes, offset: int, salt: int) -> Damage | None:
     while position >= 0:
         result = _read(data, position, salt)
         if result and result[1] > offset:
-            return Damage(offset, promised=True)
+            return Damage(offset, acknowledged=True)
         position = data.find(MAGIC, position + 1)
-    return Damage(offset, promised=False)
+    return Damage(offset, acknowledged=False)
 
 
 def _read(data: bytes, offset: int, salt: int) -> tuple[DecodedRecord, int] | None:

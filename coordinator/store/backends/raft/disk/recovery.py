@@ -13,9 +13,10 @@ from coordinator import effects, errors, names
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
+from coordinator.support import renamed_fields
 
 
-class OpenedMember(msgspec.Struct, frozen=True):
+class OpenedMember(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """A Raft member's identity, log and state as loaded from its directory, together with its open journal."""
 
     directory: files.Files
@@ -23,7 +24,7 @@ class OpenedMember(msgspec.Struct, frozen=True):
     identity: journal.Identity
     term: int
     vote: str | None
-    held: log.Log
+    raft_log: log.Log
     state: mvcc.State
     committed: int = 0
     """The last commit index that the journal recorded."""
@@ -82,9 +83,9 @@ def open_member(directory: files.Files, cluster: names.ClusterId, random: effect
             hint="use the directory that belongs to this cluster",
         )
     loaded = load_snapshot(directory)
-    if recovered.held.prev.index > (
+    if recovered.raft_log.prev.index > (
         loaded.header.end.index if loaded else 0
-    ) and transfer.rename_received_snapshot(directory, recovered.held.prev):
+    ) and transfer.rename_received_snapshot(directory, recovered.raft_log.prev):
         loaded = load_snapshot(directory)
     transfer.remove_partial(directory)
     end = loaded.header.end if loaded else log.NOTHING
@@ -116,7 +117,7 @@ def log_after_snapshot(recovered: journal.JournalContent, end: log.Position) -> 
     """Return the part of the journal's log that follows the snapshot ending at `end`. Raises `DamagedError` if the
     journal does not continue from that snapshot.
     """
-    raft_log = recovered.held
+    raft_log = recovered.raft_log
     if raft_log.term_at(end.index) != end.term:
         raise errors.DamagedError(
             "the store's journal and its snapshot do not line up: the journal has entries "

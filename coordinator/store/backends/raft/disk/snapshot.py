@@ -87,13 +87,13 @@ def save_for_downgrade(directory: files.Files, level: int, header: Header, state
         directory.remove(older)
 
 
-def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name: str = "") -> None:
+def write(directory: files.Files, header: Header, parts: Iterable[bytes], name: str = "") -> None:
     """Write a snapshot durably. The file is called `name` or, by default, is named after its last entry. Older
     snapshots stay until `drop_before` is called.
     """
     name = name or file_name(header.end.index)
     try:
-        _write_file(directory.open(name + UNFINISHED, 0), pieces)
+        _write_file(directory.open(name + UNFINISHED, 0), parts)
         directory.rename(name + UNFINISHED, name)
     except OSError:
         # On a full disk, the journal needs the space.
@@ -102,12 +102,12 @@ def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name:
     directory.sync_directory()
 
 
-def _write_file(file: files.Appender, pieces: Iterable[bytes]) -> None:
+def _write_file(file: files.Appender, parts: Iterable[bytes]) -> None:
     try:
         file.truncate(0)
         synced = 0
-        for piece in pieces:
-            file.write([piece])
+        for part in parts:
+            file.write([part])
             if file.offset - synced > SYNC_BYTES:
                 file.sync()
                 synced = file.offset

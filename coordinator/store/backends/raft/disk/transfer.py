@@ -16,7 +16,7 @@ from coordinator import errors
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import files, journal, snapshot
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 PREFIX: Final = "incoming-"
 
 
@@ -30,32 +30,32 @@ class SnapshotSender:
     transfer, the transfer continues with the older snapshot.
     """
 
-    def __init__(self, directory: files.Files, piece_bytes: int = PIECE_BYTES) -> None:
+    def __init__(self, directory: files.Files, chunk_bytes: int = CHUNK_BYTES) -> None:
         self._files = directory
-        self._piece_bytes = piece_bytes
+        self._chunk_bytes = chunk_bytes
         self._open: dict[str, _OpenTransfer] = {}
 
-    def read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
+    def read_chunk(self, request: messages.SendChunk) -> messages.InstallSnapshot | None:
         """Return the requested snapshot chunk. If the requested snapshot is not being transferred, return the first
         chunk of the newest snapshot. Return None if there is no snapshot or no free file descriptor.
         """
         try:
-            return self._read_chunk(wanted)
+            return self._read_chunk(request)
         except OSError as error:
             if error.errno not in files.SCARCE:
                 raise
             return None
 
-    def _read_chunk(self, wanted: messages.SendChunk) -> messages.InstallSnapshot | None:
-        transfer = self._open.get(wanted.to)
-        offset = wanted.offset
-        if transfer is None or transfer.end != wanted.end:
-            transfer, offset = self._begin(wanted.to), 0
+    def _read_chunk(self, request: messages.SendChunk) -> messages.InstallSnapshot | None:
+        transfer = self._open.get(request.to)
+        offset = request.offset
+        if transfer is None or transfer.end != request.end:
+            transfer, offset = self._begin(request.to), 0
         if transfer is None:
             return None
-        data = transfer.reader.read(offset, self._piece_bytes + 1)
-        last = len(data) <= self._piece_bytes
-        return messages.InstallSnapshot(wanted.term, transfer.end, offset, data[: self._piece_bytes], last)
+        data = transfer.reader.read(offset, self._chunk_bytes + 1)
+        last = len(data) <= self._chunk_bytes
+        return messages.InstallSnapshot(request.term, transfer.end, offset, data[: self._chunk_bytes], last)
 
     def close(self) -> None:
         for transfer in self._open.values():
@@ -84,7 +84,7 @@ class SnapshotReceiver:
         self._file: files.Appender | None = None
 
     def save_chunk(
-        self, term: int, piece: messages.InstallSnapshot
+        self, term: int, chunk: messages.InstallSnapshot
     ) -> messages.InstallResponse | snapshot.LoadedSnapshot | None:
         """Save a snapshot chunk from the leader. Return the transfer's progress or, after the last chunk, the
         loaded snapshot.
@@ -93,7 +93,7 @@ class SnapshotReceiver:
         before it retries. If this member responded instead, the leader would resend the chunk in a tight loop.
         """
         try:
-            return self._save_chunk(term, piece)
+            return self._save_chunk(term, chunk)
         except OSError as error:
             if error.errno not in files.SCARCE:
                 raise
@@ -103,19 +103,19 @@ class SnapshotReceiver:
             return None
 
     def _save_chunk(
-        self, term: int, piece: messages.InstallSnapshot
+        self, term: int, chunk: messages.InstallSnapshot
     ) -> messages.InstallResponse | snapshot.LoadedSnapshot:
-        if self._file is None or self._end != piece.end:
-            if piece.offset:
-                return messages.InstallResponse(term, piece.end, 0)
-            self._begin(piece.end)
+        if self._file is None or self._end != chunk.end:
+            if chunk.offset:
+                return messages.InstallResponse(term, chunk.end, 0)
+            self._begin(chunk.end)
         file = self._file
         assert file is not None, "the file for the incoming snapshot must be open"
-        if piece.offset == file.offset:
-            file.write([piece.data])
-            if piece.last:
-                return self._finish(term, piece.end, file)
-        return messages.InstallResponse(term, piece.end, file.offset)
+        if chunk.offset == file.offset:
+            file.write([chunk.data])
+            if chunk.last:
+                return self._finish(term, chunk.end, file)
+        return messages.InstallResponse(term, chunk.end, file.offset)
 
     def close(self) -> None:
         if self._file is not None:

@@ -24,7 +24,7 @@ from coordinator.store.backends.raft.disk import journal
 AHEAD_BYTES: Final = 256 * 1024  # how much a leader may send before it learns that this disk is full
 RETRY_INTERVAL_S: Final = 1.0  # interval between attempts to reserve space on a full disk
 # Part of the margin; more than enough for one batch of votes, no-op entries and commit notes.
-VITAL_BYTES: Final = 1024
+HARD_STATE_BYTES: Final = 1024
 _IN_TERM: Final = (
     messages.AppendEntries,
     messages.AppendResponse,
@@ -83,56 +83,56 @@ class DiskSpace:
             self.full, self.at = False, float("inf")
 
     def filter_inputs(
-        self, given: Sequence[messages.Input], size_bytes: int, term: int
+        self, inputs: Sequence[messages.Input], size_bytes: int, term: int
     ) -> list[messages.Input]:
         """Return the Raft inputs whose entries fit on the disk. The other inputs are dropped as if the network had
         lost them.
 
         `size_bytes` is the space that the entries of all inputs need, and `term` is this member's term.
         """
-        if self.full and not self._writer.has_space_with_margin(VITAL_BYTES):
-            given = [one for one in given if not _writes_hard_state(one, term)]
+        if self.full and not self._writer.has_space_with_margin(HARD_STATE_BYTES):
+            inputs = [event for event in inputs if not _writes_hard_state(event, term)]
         return (
-            list(given)
+            list(inputs)
             if self._writer.has_space(size_bytes) or not size_bytes
-            else self._trim_appends_to_fit(given)
+            else self._trim_appends_to_fit(inputs)
         )
 
     def _trim_appends_to_fit(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
-        """Shorten incoming `Append` messages to the entries that fit on the disk. A shortened message is still
+        """Shorten incoming `AppendEntries` messages to the entries that fit on the disk. A shortened message is still
         useful, because it may let the leader commit an entry of its own term.
         """
         result: list[messages.Input] = []
         size = 0
-        for one in inputs:
-            if not proposal_queue.entries_bytes(one):
-                result.append(one)
+        for event in inputs:
+            if not proposal_queue.entries_bytes(event):
+                result.append(event)
                 continue
-            assert isinstance(one, messages.Received)
-            assert isinstance(one.message, messages.AppendEntries)
+            assert isinstance(event, messages.Received)
+            assert isinstance(event.message, messages.AppendEntries)
             entries = []
-            for entry in one.message.entries:
+            for entry in event.message.entries:
                 size += proposal_queue.entry_bytes(entry)
                 if not self._writer.has_space(size):
                     break
                 entries.append(entry)
             if entries:
-                shorter = msgspec.structs.replace(one.message, entries=tuple(entries))
-                result.append(messages.Received(one.sender, shorter))
+                shorter = msgspec.structs.replace(event.message, entries=tuple(entries))
+                result.append(messages.Received(event.sender, shorter))
         return result
 
     def admit_proposals(
-        self, batch: Sequence[pending.Queued], size_bytes: int, held: core.Core, now: float
+        self, batch: Sequence[pending.Queued], size_bytes: int, raft_core: core.Core, now: float
     ) -> list[pending.Queued]:
         """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
         with an error that gives the reason. `size_bytes` is the space that the whole batch needs.
         """
-        if self._writer.has_space(size_bytes) and not held.is_quorum_disk_full(now):
+        if self._writer.has_space(size_bytes) and not raft_core.is_quorum_disk_full(now):
             return list(batch)
         size, accepted = 0, []
         for proposal in batch:
             size += len(proposal.data) + proposal_queue.ENTRY_BYTES
-            refusal = self.error_if_no_space(proposal.data, size, held, now)
+            refusal = self.error_if_no_space(proposal.data, size, raft_core, now)
             if refusal is None:
                 accepted.append(proposal)
             else:
@@ -141,20 +141,20 @@ class DiskSpace:
         return accepted
 
     def error_if_no_space(
-        self, data: bytes, size_bytes: int, held: core.Core, now: float
+        self, data: bytes, size_bytes: int, raft_core: core.Core, now: float
     ) -> errors.TiercastError | None:
         """Check on the leader whether there is enough disk space for a command. Return None if the command fits,
         and otherwise the error with which to reject it. `size_bytes` is the total size of this command and all
         earlier commands of the batch.
         """
-        if held.is_quorum_disk_full(now) and not _is_lease_upkeep(data):
+        if raft_core.is_quorum_disk_full(now) and not _is_lease_upkeep(data):
             return errors.NoSpaceError(
                 "too many of the store's members have a full disk",
                 hint="free some disk space; the store will resume automatically",
             )
-        if held.lead is None or self._writer.has_space(size_bytes):
+        if raft_core.leader_state is None or self._writer.has_space(size_bytes):
             return None
-        if held.pick_transferee(now) is not None:
+        if raft_core.pick_transferee(now) is not None:
             return errors.NoQuorumError(
                 "the store leader's disk is full; leadership is moving to another member"
             )
