@@ -129,7 +129,7 @@ class Download:
         self._window = CongestionWindow()
         self._connected_at = now
         self._first_response_s = math.inf
-        """The round trip of the `Want`. A download that has waited for its turn starts on an uplink that others have
+        """The round trip of the `ArtifactRequest`. A download that has waited for its turn starts on an uplink that others have
         filled, and would mistake their queue for the delay of the line.
         """
         self._requested = 0

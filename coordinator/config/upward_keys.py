@@ -79,7 +79,7 @@ class Matcher:
         self._owners: dict[bytes, Owner | None] = {}
 
     def owner(self, prefix: bytes) -> Owner | None:
-        """Return the owner of a prefix that `of` has returned, or None for any other prefix."""
+        """Return the owner of a prefix that `matching_prefix` has returned, or None for any other prefix."""
         if prefix not in self._owners:
             self._owners[prefix] = next(
                 (

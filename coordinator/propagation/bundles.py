@@ -118,7 +118,7 @@ def _explain_why_older(bundle: Bundle, content: mirror.Content) -> str:
 
 
 def feed_to_verifier(bundle: Bundle, receiver: object_verifier.Verifier) -> list[object_verifier.Output]:
-    """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The verifier stores one batch
+    """Pass the content of a bundle to a server's `Verifier`, as if a parent had sent it. The verifier stores one batch
     at a time, so the caller must repeat the call until `is_processed` returns True.
     """
     outputs = list(receiver.on_offer(_NO_LINK, messages.Offer(bundle.objects, None)))

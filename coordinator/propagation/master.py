@@ -323,7 +323,7 @@ class Master:
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send the response to a child's request, which the state machine reported earlier as an `Asked` output."""
+        """Send the response to a child's request, which the state machine reported earlier as a `RequestReceived` output."""
         return self._process(self.asks.answer(link, ask_id, code, data), now)
 
     def ask(

@@ -2,7 +2,7 @@
 each kind, both as raw bytes and decoded.
 
 A mirror is immutable, so every change creates a new value. A mirror contains only verified objects, which come from
-`intake` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are read.
+`object_verifier` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are read.
 
 Invariants:
 

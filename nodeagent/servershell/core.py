@@ -270,7 +270,7 @@ class Shell:
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send the caller's response to a request. The state machine passed that request to the caller earlier, in
-        an `Asked` output.
+        a `RequestReceived` output.
         """
         return tuple(self._route_outputs(self.asks.answer(link, ask_id, code, data), now))
 

@@ -577,7 +577,7 @@ class ServerShell:
     def _perform_deferral_output(self, output: object) -> None:
         """Carry out one of the state machine's outputs for pending restarts. `ReadClock` reads the wall clock,
         `AskPeers` and `AskPartners` ask other servers of the site, `AssessChange` checks a change to an outdated worker
-        process, and `Keep` stores which revision the server is running.
+        process, and `SaveRunningRevision` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
             self._observe_coordinator_time()

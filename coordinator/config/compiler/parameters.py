@@ -112,7 +112,7 @@ def with_value(params: Params, keys: Keys, value: object) -> dict[str, Any]:
 
 def fillable_values(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.FillingComponent]]:
     """Yield the path and the value of each role parameter that may contain placeholders, together with its
-    `Filler`. The `Filler` says whether the server or the compiler replaces `{site}`, `{server}` and `{role}` in
+    `FillingComponent`, which says whether the server or the compiler replaces `{site}`, `{server}` and `{role}` in
     that value.
     """
     program = kind in PROGRAM_TYPES

@@ -17,7 +17,7 @@ from coordinator.config.migration import edits, kinds
 
 ANSWERED = "answered"
 FOLLOWED = "ways_in.followed"
-"""The key in `Observed.facts` that is set if clients may still be watching the migration through a former
+"""The key in `ObservedState.facts` that is set if clients may still be watching the migration through a former
 address. Its value is the current address.
 """
 LEARN_S = 10.0
@@ -30,7 +30,7 @@ AdminEndpoints = tuple[admin_access.AdminEndpoint, ...]
 
 
 def reached_fact_key(place: tuple[str, int]) -> str:
-    """Return a key for `Observed.facts`. The value under this key shows whether an administrator has reached the
+    """Return a key for `ObservedState.facts`. The value under this key shows whether an administrator has reached the
     API at the address and port `place`.
     """
     return f"ways_in.{place[0]}:{place[1]}"

@@ -18,7 +18,7 @@ Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
 def listen_error_fact_key(server: names.ServerName, place: endpoints.Endpoint) -> str:
-    """Return a key for `Observed.facts`. The value under this key explains why the server cannot listen on the
+    """Return a key for `ObservedState.facts`. The value under this key explains why the server cannot listen on the
     address and port `place`.
     """
     return f"ports.{server}={place}"

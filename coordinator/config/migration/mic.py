@@ -17,7 +17,7 @@ from coordinator.config.migration import edits, kinds
 
 ACTION = "store.members"
 FACT = "mic.members"
-"""The key in `Observed.facts` that lists the members of the coordinator's store, such as
+"""The key in `ObservedState.facts` that lists the members of the coordinator's store, such as
 `c1=10.1.0.11,c2=10.1.0.12`. If the store is ready to move, the value lists the new members. Addresses are omitted
 if the store does not use them.
 """
@@ -75,7 +75,7 @@ def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str
 
 
 def format_members(members: Places) -> str:
-    """Format the store's members as comma-separated `server=address` pairs. The entry `FACT` in `Observed.facts`
+    """Format the store's members as comma-separated `server=address` pairs. The entry `FACT` in `ObservedState.facts`
     uses this format.
     """
     return ",".join(

@@ -17,21 +17,21 @@ ACTIVE, SYNCED = "active", "synced"
 
 
 def state_key(role: names.RoleName, server: names.ServerName) -> str:
-    """Return the key for looking up the state of a role's instance in `Observed.facts`. The state is a word such as
+    """Return the key for looking up the state of a role's instance in `ObservedState.facts`. The state is a word such as
     `active` or `synced`.
     """
     return f"stateful.{role}@{server}"
 
 
 def handover_wait_reason_key(contest: str) -> str:
-    """Return a key for `Observed.facts`. The value under this key explains why a handover in the standby set
+    """Return a key for `ObservedState.facts`. The value under this key explains why a handover in the standby set
     `contest` has not completed yet.
     """
     return f"stateful.{contest}"
 
 
 def handover_failure_key(contest: str) -> str:
-    """Return a key for `Observed.facts`. The value under this key explains why the last handover in the standby set
+    """Return a key for `ObservedState.facts`. The value under this key explains why the last handover in the standby set
     `contest` was abandoned.
     """
     return f"stateful.{contest}!"

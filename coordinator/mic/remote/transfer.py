@@ -41,7 +41,7 @@ Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
 
 
 async def run_session(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
-    """Carry out a session. The caller has counted it in `Table.in_progress` and `Group.running`."""
+    """Carry out a session. The caller has counted it in `SessionTable.in_progress` and `SessionGroup.running`."""
     try:
         outcome = await _open(ctx, session, opening) or await _fetch_until_done(ctx, session)
     finally:

@@ -366,7 +366,7 @@ class RequestContext:
     async def commit(self, change: Change) -> None:
         """Commit a change to the store, then update the state in memory. The caller must hold `write_lock`.
 
-        Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
+        Raises `NoSpaceError` and what `Leadership.commit` raises. After an `UnknownOutcomeError`, this coordinator
         steps down.
         """
         if change.caller is not None and change.caller.team is not None:

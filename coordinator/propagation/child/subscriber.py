@@ -144,7 +144,7 @@ class Subscriber:
 
     def stale_since(self, now: float) -> float | None:
         """Return the monotonic time since which the child's configuration has been stale, or None if it is not
-        stale. See `Freshness.stale_since`.
+        stale. See `StalenessTracker.stale_since`.
         """
         return self.freshness.stale_since(now)
 

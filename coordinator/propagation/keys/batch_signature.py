@@ -43,7 +43,7 @@ def sign(heads: Sequence[messages.SiteKeyDigests], signer: Callable[[str, bytes]
 
 
 def verify(raw: bytes, keyring: signing.Keyring) -> messages.SiteKeyDigests:
-    """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded `Head`.
+    """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded `SiteKeyDigests`.
     Raises `SignatureError` if the signature is invalid, and `ProtocolError` if the data is malformed.
     """
     try:

@@ -34,7 +34,7 @@ class Origin:
         self._matcher = published_keys.Matcher(self._readers)
         self._trees = dict.fromkeys(self._readers, hash_tree.EMPTY)
         self._deleted_until = dict.fromkeys(self._readers, revision)
-        """For each prefix, the value of `Head.deleted_until`. The deletions before `revision` are not known."""
+        """For each prefix, the value of `SiteKeyDigests.deleted_until`. The deletions before `revision` are not known."""
         self._snapshots: dict[names.SiteName, snapshot.Snapshot] = {}
         self.revisions = dict.fromkeys(sites, revision)
         """The revision of each site's snapshot. A change to keys that are not published to the site does not
@@ -112,7 +112,7 @@ class Origin:
 
 
 class Signer:
-    """Numbers and signs the digests of each site's published keys (`Head`) during one leadership term."""
+    """Numbers and signs the digests of each site's published keys (`SiteKeyDigests`) during one leadership term."""
 
     def __init__(self, generation: int, term: int, sign: Callable[[str, bytes], bytes]) -> None:
         self.generation = generation

@@ -11,7 +11,7 @@ Every server runs the active revision, with these exceptions:
 
 Invariants:
 
-- Raising `Early.below` never moves a server back to the active revision.
+- Raising `EarlyServers.below` never moves a server back to the active revision.
 - `canary_hash_threshold` returns the threshold that selects exactly the requested number of servers.
 - If a target has neither `early` nor `unconfirmed`, this module selects the active revision for every server.
 """
@@ -30,7 +30,7 @@ always run the active revision.
 """
 POSITIONS = 1 << 32
 """The exclusive upper limit of the hash values that `position` returns. A staged rollout with this threshold
-(`Early.below`) selects all servers.
+(`EarlyServers.below`) selects all servers.
 """
 
 
@@ -166,7 +166,7 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
 def canary_hash_threshold(
     generation: int, revision: int, servers: Collection[names.ServerId], count: int
 ) -> int:
-    """Return the threshold (`Early.below`) that selects exactly `count` of `servers` for a staged rollout. The
+    """Return the threshold (`EarlyServers.below`) that selects exactly `count` of `servers` for a staged rollout. The
     selected servers run the prepared revision.
 
     If two servers have the same hash position at the threshold, both are selected. With 10,000 servers, such a

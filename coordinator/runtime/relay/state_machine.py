@@ -250,7 +250,7 @@ class Relay:
 
     def forward_imported(self, outputs: Iterable[object_verifier.Output], now: float) -> tuple[Output, ...]:
         """Pass the configuration from an imported bundle on to the relay's servers. `outputs` are the outputs that
-        the relay's `Intake` returned for the bundle.
+        the relay's `Verifier` returned for the bundle.
         """
         return tuple(self._process(outputs, now))
 
@@ -261,7 +261,7 @@ class Relay:
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send the response to a request that the state machine reported earlier as an `Asked` output."""
+        """Send the response to a request that the state machine reported earlier as a `RequestReceived` output."""
         return tuple(self._process(self.asks.answer(link, ask_id, code, data), now))
 
     def request_coordinator(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:

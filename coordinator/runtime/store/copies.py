@@ -117,7 +117,7 @@ class CopySource(Protocol):
 
 
 class CopyServer:
-    """Serves copies of the store from one coordinator. Use `beside` to share the port with the join endpoint."""
+    """Serves copies of the store from one coordinator. The stream router passes connections to `attend`."""
 
     def __init__(
         self,

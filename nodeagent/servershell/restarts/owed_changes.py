@@ -19,7 +19,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
     runs: names.Version
     desired: names.Version
     roles_from: int
-    """See `Kept.roles_from`."""
+    """See `KeptRevision.roles_from`."""
     timer: revert_timer.RevertTimer
     application: str = applications.DEFAULT
 

@@ -96,9 +96,9 @@ class RevisionTracker:
         self.keep = owed_changes.KeepOfSwitch()
         self.earlier = earlier_revisions.EarlierRevisionChoice(self._available_items)
         self.roles_from = 0
-        """See `Kept.roles_from`."""
+        """See `KeptRevision.roles_from`."""
         self.is_guess = False
-        """See `Kept.is_guess`."""
+        """See `KeptRevision.is_guess`."""
         self.is_lost = False
         """Whether the server has no record of what it ran, and has yet to find out."""
         self.is_looking_up = False
@@ -360,7 +360,7 @@ class RevisionTracker:
         return self.application == applications.DEFAULT and planning.is_upgrade(old, new)
 
     def _origin_of_roles(self, own: objects.Admission | None, wanted: mirror.Content) -> int:
-        """Return `Kept.roles_from` for the time after the switch to `wanted`."""
+        """Return `KeptRevision.roles_from` for the time after the switch to `wanted`."""
         runs = self.content.version
         target = None if wanted.target is None else self.view(wanted.target.content)
         if own is None or target is None or runs.generation != target.generation:

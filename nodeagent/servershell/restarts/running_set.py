@@ -1,6 +1,6 @@
 """Chooses a revision for each application of this server. The module is pure.
 
-Each application behaves like a server of its own, with its own `Running`. Without applications, `default` governs all
+Each application behaves like a server of its own, with its own `RevisionTracker`. Without applications, `default` governs all
 roles. `default` also governs everything that is not a role, such as the parents and the release of Tiercast.
 
 - A new application starts from the revision of the application that has run its roles so far.
@@ -88,7 +88,7 @@ class RevisionTrackers:
     def restore(
         self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]
     ) -> None:
-        """Restore the revision of each application; see `Running.restore`."""
+        """Restore the revision of each application; see `RevisionTracker.restore`."""
         target = self._verifier.content.target
         if target is None or kept.under < target.content.serial:
             return
@@ -104,18 +104,18 @@ class RevisionTrackers:
                 self.by_name[name].restore(record, stored_body)
 
     def mark_restore_complete(self) -> None:
-        """See `Running.note_start`."""
+        """See `RevisionTracker.mark_restore_complete`."""
         for one in self.by_name.values():
             one.mark_restore_complete()
 
     def record_to_save(self) -> effective.KeptRevision | None:
-        """Return one record for all applications; see `Running.record_to_save`."""
+        """Return one record for all applications; see `RevisionTracker.record_to_save`."""
         return self.default.record_to_save([one for one in self.by_name.values() if one is not self.default])
 
     # --- choosing ------------------------------------------------------------------------------------------------------
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
-        """Decide which revision each application runs; see `Running.choose`."""
+        """Decide which revision each application runs; see `RevisionTracker.choose`."""
         target = self._verifier.content.target
         timer_starts = target is not None and self.default.revert_timer.update(target.content, now)
         while self._start_due_revisions(own, now):

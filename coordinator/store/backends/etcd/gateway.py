@@ -162,7 +162,7 @@ class Gateway:
         members.
 
         etcd reveals its cluster id only to an authenticated user. The check therefore logs in first, so a member of
-        another cluster may receive the password (over TLS). Raises the errors of `members.look`, `members.ask` and
+        another cluster may receive the password (over TLS). Raises the errors of `members.probe`, `members.request` and
         `members.check_cluster`.
         """
         async with member.checking:
@@ -219,7 +219,7 @@ class Gateway:
         self, member: members.Member, path: str, message: messages.Message, answer: type[A]
     ) -> A:
         """Send a request to the given etcd member without failing over, even if the member has no quorum. Raises
-        the errors of `members.ask`.
+        the errors of `members.request`.
         """
         try:
             return await self._call_member(member, path, message, answer)
@@ -256,7 +256,7 @@ class Gateway:
 
     async def stream_headers(self, member: members.Member) -> dict[str, str]:
         """Return the HTTP headers for a watch request to an etcd member. If the member's version and cluster have
-        not been checked yet, check them first. Raises the errors of `members.ask` and `members.look`.
+        not been checked yet, check them first. Raises the errors of `members.request` and `members.probe`.
         """
         call = _Call(self, RetryMode.READ)
         if not member.known:
