@@ -20,6 +20,7 @@ RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is clos
 DELIVERY_PAUSE_S: Final = (
     0.02  # between two calls of `has_unacknowledged_data`, for which the kernel has no event
 )
+_TCP_NOTSENT_LOWAT: Final = 25  # from <linux/tcp.h>; the `socket` module of a release's Python lacks it
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure
 _TRANSFERRED: Final = struct.Struct("120xQQ")  # the acknowledged and the received bytes, likewise
@@ -78,7 +79,7 @@ def limit_unsent(connected: socket.socket, size_bytes: int) -> None:
     """Keep about `size_bytes` of unsent data in the kernel at most, so that urgent data does not queue behind it. Data
     in transit does not count, so the throughput stays the same. Raises `OSError` on failure.
     """
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+    connected.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size_bytes)
 
 
 def has_unacknowledged_data(connected: socket.socket) -> bool:
