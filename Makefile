@@ -54,6 +54,7 @@ test: $(INSTALLED)
 test-system: packages $(COMPILED)
 	@$(BIN)/python -m tests.support.release_builds & $(BIN)/python -m tests.support.etcd_releases; \
 	wait $$! || echo "the tests that install a release will fail" >&2
+	@echo "installing the release archive of this checkout"; $(BIN)/python -m tests.support.installation
 	@$(PYTEST) --numprocesses 5 -m system
 
 # An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.

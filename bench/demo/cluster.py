@@ -57,6 +57,8 @@ class World:
         """
         self._command_s = command_s or COMMAND_S
         self._addresses = places
+        # The example's programs run `tiercast` and `python3`, which may be available only in these folders.
+        folders = dict.fromkeys(str(pathlib.Path(path).parent) for path in (command(), sys.executable))
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
@@ -68,8 +70,7 @@ class World:
         """
         self._waiting: list[subprocess.Popen[str]] = []
         self._environment = {
-            # the example's programs run `python3`, which may be available only here
-            "PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}",
+            "PATH": os.pathsep.join((*folders, os.environ.get("PATH", os.defpath))),
             "LANG": "C.UTF-8",
             "HOME": str(self.root),
             contexts.VARIABLE: str(self.context_file),

@@ -6,15 +6,17 @@
 #   bench/results/measure.sh two-cores pages         measures nothing, and only renders the saved results again
 #   bench/results/measure.sh /tmp/try quick [...]    the same at tiny sizes, to test the script
 #   MINUTES=90 bench/results/measure.sh ...          for a slower machine; sections that would end later are skipped
-#   PROGRAM=/opt/tiercast/bin/tiercast bench/results/measure.sh ...   measures an installed release, with its Python
+#   PROGRAM=/opt/tiercast/bin/tiercast bench/results/measure.sh ...   measures another installation than the checkout's archive
 # A section that fails leaves a log and keeps its previous result. The other sections still run.
 set -u -o pipefail
 folder=${1:?specify a folder, as in: $0 two-cores}
 shift
 cd "$(dirname "$0")/../.."
 case $folder in /*) into=$folder ;; *) into=bench/results/$folder ;; esac
-bench=("${PROGRAM:-.venv/bin/tiercast}" bench)
-[ -x "${bench[0]}" ] || { echo "${bench[0]} does not exist; \`make test\` or \`make demo\` creates it" >&2; exit 1; }
+[ -x .venv/bin/python ] || { echo ".venv does not exist; \`make test\` or \`make demo\` creates it" >&2; exit 1; }
+program=${PROGRAM:-$(.venv/bin/python -m tests.support.installation)} || exit 1
+[ -x "$program" ] || { echo "$program does not exist" >&2; exit 1; }
+bench=("$program" bench)
 last=$((${MINUTES:-60} * 60 - 10))  # the limit for the whole run, in seconds
 failed=0
 

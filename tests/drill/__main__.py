@@ -14,7 +14,7 @@ import tempfile
 
 from tests.drill import chain as chains
 from tests.drill import play
-from tests.support import seeds
+from tests.support import installation, seeds
 
 _NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 _INIT = ["bash", "-c", '"$@"; exit', "init"]  # the first process of the namespace collects the orphans
@@ -22,9 +22,10 @@ _INIT = ["bash", "-c", '"$@"; exit', "init"]  # the first process of the namespa
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.drill", description=__doc__)
-    own = pathlib.Path(sys.executable).with_name("tiercast")
     parser.add_argument(
-        "--program", type=pathlib.Path, default=own, help="the `tiercast` of any release since 0.3.0"
+        "--program",
+        type=pathlib.Path,
+        help="the `tiercast` of any release since 0.3.0; the default is the checkout's archive",
     )
     parser.add_argument("--seed", type=int, help="the default is a new seed, or 1 with --replay")
     parser.add_argument("--steps", type=int, default=10, help="the number of steps to generate")
@@ -32,13 +33,14 @@ def main():
     parser.add_argument("--report", type=pathlib.Path, help="a file for the counts and violations, as JSON")
     parser.add_argument("--verbose", action="store_true", help="print every command and its output")
     options = parser.parse_args()
+    program = options.program or installation.command()  # a first build needs the network
     if os.getppid() != 1 or os.getpid() > 100:
         os.execvp("unshare", [*_NAMESPACES, *_INIT, *sys.orig_argv])
     if options.seed is None:
         options.seed = seeds.draw() if options.replay is None else 1
     root = pathlib.Path(tempfile.mkdtemp(prefix="drill-"))
     root.chmod(0o711)  # Redis runs as its own user
-    chain = chains.Chain(options.program.absolute(), root, verbose=options.verbose)
+    chain = chains.Chain(program.absolute(), root, verbose=options.verbose)
     planned = play.generate_steps(chain, options.seed, options.steps)
     if options.replay is not None:
         planned = [text.split() for text in options.replay.split(";") if text.strip()]

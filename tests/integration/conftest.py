@@ -14,6 +14,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import conftest
+from tests.support import installation
+
 MARK = "TIERCAST_TEST_RUN"
 STOPS_WITHIN_S = 60.0
 
@@ -49,6 +52,15 @@ def left_after(seconds: float, *words: bytes) -> dict[int, str]:
     while (left := running(*words)) and time.monotonic() < until:
         time.sleep(0.05)
     return left
+
+
+@pytest.fixture(scope="module", autouse=True)
+def selected_installation(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run the clusters of a file from the selected installation. The files of `make test` always use pip's."""
+    with pytest.MonkeyPatch.context() as patch, installation.used_by_clusters():
+        if request.path.name in conftest.ON_LOOPBACK:
+            patch.setenv(installation.VARIABLE, "pip")
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)

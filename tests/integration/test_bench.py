@@ -4,7 +4,6 @@ import asyncio
 import pathlib
 import signal
 import subprocess
-import sys
 import time
 
 import msgspec
@@ -16,7 +15,7 @@ from bench.chain import branch_memory, table
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
 from coordinator import errors
-from tests.support import release_builds
+from tests.support import installation, release_builds
 
 COMMAND = "import sys; from bench.commands import bench; sys.exit(bench(standalone_mode=False))"
 SITES, AGENTS, REVISIONS = 2, 12, 2
@@ -25,7 +24,17 @@ ONCE = ("--revisions", "1")  # one round: everything stands up once
 
 def argv(*more: str) -> list[str]:
     sizes = ("--sites", str(SITES), "--servers", str(AGENTS), "--processes", "2", "--document-size", "4KiB")
-    return [sys.executable, "-P", "-c", COMMAND, "propagation", *sizes, "--revisions", str(REVISIONS), *more]
+    return [
+        str(installation.python()),
+        "-P",
+        "-c",
+        COMMAND,
+        "propagation",
+        *sizes,
+        "--revisions",
+        str(REVISIONS),
+        *more,
+    ]
 
 
 def left(directory: pathlib.Path) -> list[str]:
@@ -198,7 +207,7 @@ def test_the_rounds_hold_all_revisions() -> None:
 def test_the_bench_of_the_api_measures_what_it_says() -> None:
     sizes = ("--servers", "20", "--sites", "3", "--document", "10", "--viewers", "3", "--runs", "2")
     done = subprocess.run(
-        [sys.executable, "-c", COMMAND, "api", *sizes, "-o", "json"],
+        [str(installation.python()), "-P", "-c", COMMAND, "api", *sizes, "-o", "json"],
         capture_output=True,
         check=True,
         timeout=120,
@@ -224,7 +233,10 @@ def test_real_branches_get_two_changes_and_a_release_through_a_limited_uplink():
         "json",
     )
     done = subprocess.run(
-        [sys.executable, "-P", "-c", COMMAND, "chain", *options], capture_output=True, text=True, check=False
+        [str(installation.python()), "-P", "-c", COMMAND, "chain", *options],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 0, done.stderr
     figures = saving.of(done.stdout.split("\n"), "branches").figures

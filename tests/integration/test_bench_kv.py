@@ -2,15 +2,14 @@
 
 import asyncio
 import os
-import pathlib
 import subprocess
-import sys
 import time
 
 import pytest
 
 from bench import measures, saved
 from bench.kv import load, local, python_client, systems
+from tests.support import installation
 
 pytestmark = pytest.mark.integration
 
@@ -72,7 +71,7 @@ def test_all_local_watchers_are_notified() -> None:
 @pytest.mark.etcd
 def test_the_python_clients_are_compared_in_one_run() -> None:
     rows = [f"--row={row}" for row in ("get", "watch", "lock", "concurrent")]
-    command = [pathlib.Path(sys.executable).with_name("tiercast"), "bench", "kv", "--python", "--members=1"]
+    command = [installation.command(), "bench", "kv", "--python", "--members=1"]
     result = subprocess.run(
         [*command, *rows, "--seconds=0.1", "-o", "json"], capture_output=True, text=True, check=False
     )

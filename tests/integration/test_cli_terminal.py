@@ -4,7 +4,6 @@ import contextlib
 import os
 import pathlib
 import subprocess
-import sys
 from collections.abc import AsyncIterator
 
 import anyio
@@ -17,7 +16,7 @@ from coordinator.api.http import server
 from coordinator.apitypes import base, views
 from coordinator.host import clock, metrics
 from tests.integration import test_cli_process as process
-from tests.support import conditions, fake_mic
+from tests.support import conditions, fake_mic, installation
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -39,7 +38,7 @@ async def typed_at(
     """The command with a terminal that is its own: what is typed there may be a signal."""
     screen = process.Screen()
     running = subprocess.Popen(
-        [sys.executable, "-c", OWN_TERMINAL, *words],
+        [str(installation.python()), "-P", "-c", OWN_TERMINAL, *words],
         env={**served_system.environment, "NO_COLOR": "1"},
         stdin=screen.theirs,
         stdout=subprocess.PIPE,

@@ -6,12 +6,12 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 from bench.demo import cleanup
+from tests.support import installation
 
 pytestmark = pytest.mark.timeout(600)
 ENDS_S = 400
@@ -30,7 +30,7 @@ def temporary(tmp_path: pathlib.Path) -> Iterator[pathlib.Path]:
 
 def started(temporary: pathlib.Path, *words: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
-        [str(pathlib.Path(sys.executable).with_name("tiercast")), "demo", *words],
+        [str(installation.command()), "demo", *words],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -71,7 +71,7 @@ def test_the_demo_shows_every_step_prints_the_commands_and_stops_cleanly(tempora
     text = read_until(running, "curl ")
     context = re.search(r"export TIERCAST_CONTEXT_FILE=(\S+)", text)
     assert context is not None, text
-    command = str(pathlib.Path(sys.executable).with_name("tiercast"))
+    command = str(installation.command())
     environment = {**os.environ, "TIERCAST_CONTEXT_FILE": context[1]}
     looked = subprocess.run(
         [command, "status"], env=environment, capture_output=True, text=True, check=False, timeout=ENDS_S

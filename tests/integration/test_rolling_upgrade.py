@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.released import releases
-from tests.support import released_program
+from tests.support import installation, released_program
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(480)]
 ROOT = pathlib.Path(__file__).parents[2]
@@ -19,7 +19,7 @@ def test_a_running_system_is_upgraded_server_by_server(tmp_path: pathlib.Path) -
         old = released_program.install(tmp_path, releases.V0_1.commit)
     except LookupError as shallow:
         pytest.skip(str(shallow))
-    new = pathlib.Path(sys.executable).with_name("tiercast")
+    new = installation.command()
     words = [sys.executable, "-m", "tests.released.rolling", str(old), str(new), "--brief"]
     ran = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -9,7 +9,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -23,7 +22,7 @@ from nodeagent.main import control_client, run_server
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import orphans
-from tests.support import conditions, files_in_use
+from tests.support import conditions, files_in_use, installation
 
 ADDRESS = "127.0.77.1"
 DEADLINE_S = 60.0
@@ -75,7 +74,7 @@ class Server:
             code += f"signal.signal({number:d}, {text}); "
         code += "from nodeagent.supervision import reaping; reaping.ROUND_S = 0.5; "
         code += "from nodeagent.main.commands import server; server()"
-        return [sys.executable, "-P", "-c", code, "run", "--dir", str(self.layout.root)]
+        return [str(installation.python()), "-P", "-c", code, "run", "--dir", str(self.layout.root)]
 
     def kill(self) -> None:
         assert self.process is not None
@@ -293,7 +292,7 @@ def called(pid: int) -> str:
 
 def ask_to_stop(server: Server, *words: str) -> subprocess.CompletedProcess[str]:
     code = "from nodeagent.main.commands import server; server()"
-    argv = [sys.executable, "-P", "-c", code, "stop", "--dir", str(server.layout.root), *words]
+    argv = [str(installation.python()), "-P", "-c", code, "stop", "--dir", str(server.layout.root), *words]
     return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=False)
 
 

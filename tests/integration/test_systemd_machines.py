@@ -9,7 +9,7 @@ import trustme
 
 from coordinator import program
 from tests.released import releases
-from tests.support import release_builds, systemd_machines
+from tests.support import installation, release_builds, systemd_machines
 from tests.support.systemd_machines import wait
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.story, pytest.mark.timeout(900)]
@@ -24,8 +24,8 @@ roles: {{shop: {{type: process, params: {{command: [sleep, "987654"]}}}}}}
 
 
 @pytest.fixture(scope="module")
-def archive(tmp_path_factory):
-    return release_builds.with_python(tmp_path_factory.mktemp("dist"))
+def archive():
+    return installation.archive()
 
 
 @pytest.fixture(scope="module")

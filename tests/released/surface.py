@@ -41,7 +41,7 @@ KINDS = {str: "string", bool: "boolean", int: "number", float: "number", type(No
 
 def static(program: str) -> dict[str, Any]:
     """What the program declares."""
-    python = pathlib.Path(program).read_text(encoding="utf-8").partition("\n")[0].removeprefix("#!").strip()
+    python = system.python_of(program)
     script = pathlib.Path(__file__).with_name("surface_static.py")
     made = subprocess.run([python, "-P", str(script)], capture_output=True, text=True, check=False)
     if made.returncode:

@@ -71,18 +71,21 @@ def until(poll: Callable[[], _Found], what: str, within_s: float = SETTLED_S) ->
         raise WrongError(str(error)) from error
 
 
+def python_of(program: str) -> str:
+    """Return the interpreter that the first line of a `tiercast` command names, without its options."""
+    return pathlib.Path(program).read_text(encoding="utf-8").removeprefix("#!").split()[0]
+
+
 class Commands:
     """The command line of one program, run by a fork server."""
 
     def __init__(self, program: str, environment: Mapping[str, str], directory: pathlib.Path) -> None:
         """They run in `directory` with `environment`."""
         self._environment, self._directory = dict(environment), directory
-        first = pathlib.Path(program).read_text(encoding="utf-8").partition("\n")[0]
-        python = first.removeprefix("#!").strip()
         own, other = socket.socketpair()
         script = str(pathlib.Path(__file__).with_name("fork_server.py"))
         self._server = subprocess.Popen(
-            [python, "-P", script, str(other.fileno()), program, *PRELOADED],
+            [python_of(program), "-P", script, str(other.fileno()), program, *PRELOADED],
             pass_fds=[other.fileno()],
             env=dict(environment),
             cwd=directory,

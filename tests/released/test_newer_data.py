@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from coordinator.hop import ledger
-from tests.released import check, test_upgrade
+from tests.released import check
+from tests.support import installation
 
 NEXT = msgspec.msgpack.encode([2, {"unknown": 1}])
 
@@ -26,7 +27,7 @@ def test_a_server_with_newer_data_does_not_start(name: str, data: bytes, tmp_pat
     (server / name).write_bytes(data)
     before = files(server)
     ran = subprocess.run(
-        [test_upgrade.TIERCAST, "server", "run", "--dir", server, "--local-address", "127.0.52.1"],
+        [installation.command(), "server", "run", "--dir", server, "--local-address", "127.0.52.1"],
         capture_output=True,
         text=True,
         check=False,

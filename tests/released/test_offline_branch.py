@@ -3,17 +3,15 @@
 import datetime as dt
 import itertools
 import subprocess
-import sys
 
 import pytest
 
 from coordinator import program
 from tests.released import check_0_1, releases, system
-from tests.support import release_builds
+from tests.support import installation, release_builds
 
 pytestmark = pytest.mark.timeout(1800)
 
-TIERCAST = sys.executable.rpartition("/")[0] + "/tiercast"
 ADDRESSES = {
     "c1": "127.0.71.1",
     "a1": "127.0.72.1",
@@ -139,7 +137,7 @@ def wait_for_upgrade(running, server):
 @pytest.mark.parametrize("release", release_builds.UPGRADABLE, ids=str)
 def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive, tmp_path_factory):
     earlier, root = release_builds.released(release), tmp_path_factory.mktemp("s")
-    with system.System(TIERCAST, root) as running:
+    with system.System(str(installation.command()), root) as running:
         set_up(running, earlier, DOCUMENT.replace("WORD", "old"), ("a1", "a2"))
         running.kill("a1", "a2")
 
@@ -213,7 +211,7 @@ def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_
     earlier, root = release_builds.released(releases.V0_6), tmp_path_factory.mktemp("s")
     open_now, closed = window(-2), window(8)
     document = APPLICATIONS.replace("SHOP_WINDOW", open_now).replace("WEST_WINDOW", closed)
-    with system.System(TIERCAST, root) as running:
+    with system.System(str(installation.command()), root) as running:
         set_up(running, earlier, document.replace("SITE_WINDOW", closed), ("a1", "b1", "d1"))
         for server in ("b1", "d1"):
             running.detach(server)  # its programs keep running

@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from tests.released import check, releases, surface, surface_diff
+from tests.support import installation
 
-TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
 END_S = 30.0
 
 
@@ -36,20 +36,20 @@ def run(module: str, *words: object) -> tuple[int, str]:
 def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     if reason := check.missing_requirement(name):
         pytest.skip(reason)
-    code, out = run("check", TIERCAST, name)
+    code, out = run("check", installation.command(), name)
     assert code == 0, out
 
 
 @pytest.mark.parametrize("session", [f"{one}{more}" for one in releases.ALL for more in ("", " --states")])
 def test_the_recorded_session_of_a_release_gives_the_same_results(session: str) -> None:
-    code, out = run("session", TIERCAST, *session.split())
+    code, out = run("session", installation.command(), *session.split())
     assert code == 0, out
 
 
 def test_a_system_with_every_kind_of_object_opens_and_offers_callers_what_it_did(
     tmp_path: pathlib.Path,
 ) -> None:
-    code, out = run("surface", TIERCAST, tmp_path / "surface.json")
+    code, out = run("surface", installation.command(), tmp_path / "surface.json")
     assert code == 0, out
     now = json.loads((tmp_path / "surface.json").read_text(encoding="utf-8"))
     for release in releases.ALL:

@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator.host import clock
 from tests.soak import rounds, table
-from tests.support import own_mounts, seeds
+from tests.support import installation, own_mounts, seeds
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PLAYED = ROOT / "build" / "soak"
@@ -63,7 +63,8 @@ def _round(suite: rounds.Suite, name: str, seed: int) -> rounds.Round:
     shutil.rmtree(base, ignore_errors=True)
     base.mkdir()
     begun = time.monotonic()
-    one = suite.play(seed, base)
+    with installation.used_by_clusters():
+        one = suite.play(seed, base)
     one = msgspec.structs.replace(one, seconds=round(time.monotonic() - begun, 1))
     _note(name, msgspec.json.encode(one))
     if not one.violations:

@@ -2,23 +2,21 @@
 
 import pathlib
 import random
-import sys
 
 from tests.released import downgrade, releases, rolling
 from tests.soak import rounds
-from tests.support import released_program
-
-NEW = str(pathlib.Path(sys.executable).with_name("tiercast"))
+from tests.support import installation, released_program
 
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
     """Every seed covers all releases. Two consecutive seeds cover both whole restarts and `server refresh` for each."""
     rng, counts, failures = random.Random(seed), {}, []
+    new = str(installation.command())
     for index, release in enumerate(releases.ALL):
         old = str(released_program.install(base / release.version, release.commit))
         order = rng.sample(rolling.ORDER, len(rolling.ORDER))
-        found = rolling.play({"old": old, "new": NEW}, order, adopt=(seed + index) % 2 == 0, back=True)
-        found += downgrade.play(old, NEW, rng.choice(downgrade.ORDERS).split(","))
+        found = rolling.play({"old": old, "new": new}, order, adopt=(seed + index) % 2 == 0, back=True)
+        found += downgrade.play(old, new, rng.choice(downgrade.ORDERS).split(","))
         counts[f"servers replaced, from {release} and back"] = 2 * (len(order) + len(downgrade.PLACES))
         failures += [f"{release}: {failure}" for failure in found]
     return rounds.Round(seed, 0.0, counts, tuple(failures))

@@ -5,7 +5,6 @@ import pathlib
 import re
 import signal
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterable
 
@@ -13,7 +12,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 
 from bench.demo import chain, cleanup
 from tests.soak import rounds
-from tests.support import browser
+from tests.support import browser, installation
 
 STOPS_WITHIN_S = 120.0
 PAGES = {
@@ -57,7 +56,7 @@ def _visit(page: Page, link: str) -> None:
 def play(seed: int, _base: pathlib.Path) -> rounds.Round:
     violations = []
     expect.set_options(timeout=1000 * browser.WITHIN_S)
-    command = [str(pathlib.Path(sys.executable).with_name("tiercast")), "demo", "--web"]
+    command = [str(installation.command()), "demo", "--web"]
     # The demo's sockets need a short path. The browser starts first, because the link expires after a minute.
     with tempfile.TemporaryDirectory() as folder, sync_playwright() as player:
         chromium = player.chromium.launch(executable_path=browser.CHROMIUM, args=browser.ARGUMENTS)
