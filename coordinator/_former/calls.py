@@ -105,10 +105,10 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
 
 
 async def delays(
-    ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
+    ctx: context.RequestContext, state: mic_state.State, restart_policy: objects.RestartPolicy
 ) -> tuple[tuple[names.ServerId, ...], tuple[objects.Freeze, ...]]:
     """Return the queued servers and the freezes for the restart policy of `state`."""
-    updated = await restart_queue.update_restart_policy(ctx, state, window)
+    updated = await restart_queue.update_restart_policy(ctx, state, restart_policy)
     return tuple(sorted(filter(updated.is_queued, ctx.convergence.targets))), updated.frozen
 
 

@@ -13,11 +13,11 @@ NAMED = 50
 """The maximum number of servers that one step lists by name."""
 
 
-def to_api_steps(way: steps.MigrationPlan, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
+def to_api_steps(migration_plan: steps.MigrationPlan, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
     """Convert all steps of a migration to their API representation. Each step gets an equal share of the response's
     size limit.
     """
-    return tuple(_step(step, len(way.steps), full=full) for step in way.steps)
+    return tuple(_step(step, len(migration_plan.steps), full=full) for step in migration_plan.steps)
 
 
 def _step(step: steps.Step, step_count: int, *, full: bool) -> apitypes_steps.Step:

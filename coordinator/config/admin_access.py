@@ -93,11 +93,11 @@ def listen_addresses(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]
     )
 
 
-def find_lockout(between: document_pair.ChangeRuleInput) -> Lockout | None:
+def find_lockout(rule_input: document_pair.ChangeRuleInput) -> Lockout | None:
     """Check whether a change would lock administrators out of the API (rule D12). Return the reason, or None if a
     working admin endpoint remains.
     """
-    entry, old, new = between.entry, endpoints(between.old), endpoints(between.new)
+    entry, old, new = rule_input.entry, endpoints(rule_input.old), endpoints(rule_input.new)
     if entry is None or not old:
         return None
     through = (
@@ -105,7 +105,7 @@ def find_lockout(between: document_pair.ChangeRuleInput) -> Lockout | None:
         if entry.through is None
         else tuple(endpoint for endpoint in old if _is_request_endpoint(endpoint, entry.through))
     )
-    working = prefer_connected(old, between.away - {endpoint.server for endpoint in through})
+    working = prefer_connected(old, rule_input.away - {endpoint.server for endpoint in through})
     after = listen_addresses(new)
     if not new:
         return _no_endpoint_lockout(old)

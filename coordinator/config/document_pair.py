@@ -89,9 +89,9 @@ def renamed_sites(
     return result
 
 
-def moved_roles(pair: ChangeRuleInput) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+def moved_roles(rule_input: ChangeRuleInput) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield the old and the new definition of each role that moves to another server."""
-    return moved_between(pair.old, pair.new)
+    return moved_between(rule_input.old, rule_input.new)
 
 
 def moved_between(
@@ -108,11 +108,11 @@ def moved_between(
             yield roles[name], after.roles[name]
 
 
-def is_stateful(pair: ChangeRuleInput, placed: expansion.PlacedRole) -> bool:
+def is_stateful(rule_input: ChangeRuleInput, placed: expansion.PlacedRole) -> bool:
     """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
-    role_type = pair.catalogue.get(placed.type)
+    role_type = rule_input.catalogue.get(placed.type)
     if role_type is None:
         return placed.params.get("stateful") is True
     try:
@@ -121,13 +121,13 @@ def is_stateful(pair: ChangeRuleInput, placed: expansion.PlacedRole) -> bool:
         return True
 
 
-def is_replaced_in_place(pair: ChangeRuleInput, new: expansion.PlacedRole) -> bool:
+def is_replaced_in_place(rule_input: ChangeRuleInput, new: expansion.PlacedRole) -> bool:
     """Return whether a site relay or domain centre replaces another role in a migration step. This is the case if
     the role's new server already runs a role of the same type.
     """
-    if not pair.stepping or new.type not in core_params.MIRRORS or new.server is None:
+    if not rule_input.stepping or new.type not in core_params.MIRRORS or new.server is None:
         return False
-    existing_roles = pair.old.by_server.get(new.server, ())
+    existing_roles = rule_input.old.by_server.get(new.server, ())
     return any(placed.type == new.type and placed.running for placed in existing_roles)
 
 
@@ -150,10 +150,10 @@ def master_site(expanded: expansion.Expanded) -> names.SiteName | None:
     return next((name for name in sorted(sites) if sites[name].type != "communication"), None)
 
 
-def has_master_moved(pair: ChangeRuleInput) -> bool:
+def has_master_moved(rule_input: ChangeRuleInput) -> bool:
     """Return whether another site becomes the master site. Renaming the master site does not count."""
-    old, new = master_site(pair.old), master_site(pair.new)
-    return old is not None and new is not None and pair.renamed.get(old, old) != new
+    old, new = master_site(rule_input.old), master_site(rule_input.new)
+    return old is not None and new is not None and rule_input.renamed.get(old, old) != new
 
 
 def sites_with_ic(expanded: expansion.Expanded) -> frozenset[names.SiteName]:

@@ -134,10 +134,10 @@ def remaining_group(
     )
 
 
-def with_previous_instances(contest: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
+def with_previous_instances(standby_group: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:
     """Return a recorded set together with those of its instances that the revision `previous` already ran."""
-    incumbents = tuple(one for one in contest.instances if role_of(previous, one) is not None)
-    return msgspec.structs.replace(contest, incumbents=incumbents)
+    incumbents = tuple(one for one in standby_group.instances if role_of(previous, one) is not None)
+    return msgspec.structs.replace(standby_group, incumbents=incumbents)
 
 
 def role_of(expanded: expansion.Expanded, instance: Instance) -> expansion.PlacedRole | None:

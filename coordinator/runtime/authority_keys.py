@@ -57,7 +57,7 @@ async def load_newest(
     return result
 
 
-async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store) -> None:
+async def refresh_pinned_keys(local_state: server_state.ServerState, store: port.Store) -> None:
     """Periodically reload the pinned public keys of the store members, until cancelled. A member must present its
     pinned key when it connects. The key comes from the membership record of the member's server.
     """
@@ -68,10 +68,10 @@ async def refresh_pinned_keys(here: server_state.ServerState, store: port.Store)
             for member_id in member_ids:
                 item = None if member_id is None else await store.get(keys.admission(member_id.server))
                 if member_id is not None and item is not None and trust is not None:
-                    ring = signing.Keyring.from_trusted_bundle(trust.value, here.identity.cluster)
+                    ring = signing.Keyring.from_trusted_bundle(trust.value, local_state.identity.cluster)
                     admission = mirror.verify(item.value, ring)
                     assert isinstance(admission, mirror.SignedAdmission)
-                    here.own.pins[member_id.server] = admission.content.accepts_key
+                    local_state.own.pins[member_id.server] = admission.content.accepts_key
         await anyio.sleep(PIN_S)
 
 

@@ -42,7 +42,7 @@ def _ignore_change(_held: Credentials) -> None:
 
 
 async def watch(
-    here: server_state.ServerState,
+    local_state: server_state.ServerState,
     layout: settings.ServerDirectoryLayout,
     on_change: Callable[[Credentials], None] = _ignore_change,
 ) -> None:
@@ -63,13 +63,14 @@ async def watch(
             ):  # the files are being written: read again at the next poll
                 current = await anyio.to_thread.run_sync(read, layout)
                 seen = stamps
-                if here.own.identity != current.identity:
+                if local_state.own.identity != current.identity:
                     must_reconnect = (
-                        here.own.is_expired or here.own.identity.ca_pem != current.identity.ca_pem
+                        local_state.own.is_expired
+                        or local_state.own.identity.ca_pem != current.identity.ca_pem
                     )
                     current = msgspec.structs.replace(current, returned=must_reconnect)
-                    here.own.renew(current.identity)
-                here.own.trust(current.trust.content.roots, current.trust.content.revoked)
+                    local_state.own.renew(current.identity)
+                local_state.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
         await ticks.poll_until(have_changed, POLL_INTERVAL_S)
 

@@ -133,7 +133,7 @@ def _load_accepted(
 
 
 def with_current_certificate(
-    home: ServerState, trust: mirror.SignedTrust, clock: effects.Clock
+    local_state: ServerState, trust: mirror.SignedTrust, clock: effects.Clock
 ) -> ServerState:
     """Return the state of a coordinator's server with a certificate from the server's own CA, if `trust` lists that CA
     as newer than the certificate's issuer. Nothing is written.
@@ -141,25 +141,25 @@ def with_current_certificate(
     A backup from the middle of a CA rotation has such a certificate, and its issuer may have been retired since.
     """
     try:
-        keys, old = authority.Authority.load(home.root), home.identity
+        keys, old = authority.Authority.load(local_state.root), local_state.identity
     except (errors.NotFoundError, errors.DamagedError):
-        return home
+        return local_state
     ranks = {root.strip(): rank for rank, root in enumerate(trust.content.roots, 1)}
     if ranks.get(keys.ca_pem.strip(), 0) <= ranks.get(old.ca_pem.strip(), 0):
-        return home
+        return local_state
     certificate = authority.issue_server_certificate(
         keys, old.server_id, certificates.public_pem(old.key_pem), clock.wall()
     )
     identity = msgspec.structs.replace(old, cert_pem=certificate, ca_pem=keys.ca_pem)
     own = credentials.Credentials(identity, clock, trust.content.roots)
-    return msgspec.structs.replace(home, identity=identity, own=own)
+    return msgspec.structs.replace(local_state, identity=identity, own=own)
 
 
-def coordinator_addresses(home: ServerState, body: bytes) -> tuple[events.Parent, ...]:
+def coordinator_addresses(local_state: ServerState, body: bytes) -> tuple[events.Parent, ...]:
     """Return the coordinator addresses in the configuration document `body`. If the document lists no coordinator,
     return the parent addresses in the server's membership record.
     """
-    own = home.content.admissions.get(home.identity.server_id)
+    own = local_state.content.admissions.get(local_state.identity.server_id)
     if body:
         server = own.content.name if own else site_reader.NO_SERVER
         result = topology.coordinators_for_server(site_reader.read(body, server), server)

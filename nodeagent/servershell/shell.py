@@ -364,10 +364,10 @@ class ServerShell:
         if body is None or own is None:
             return content
         content = await self._releases.check_prepared(content) or content
-        stage = rehearsal.CheckEnv(
+        check_env = rehearsal.CheckEnv(
             own.name, self._layout, self._catalogue, self._env.launcher, self._prepares_second_schema()
         )
-        return await self._prepared_checks.with_problems(content, stage, body, self.machine.expanded)
+        return await self._prepared_checks.with_problems(content, check_env, body, self.machine.expanded)
 
     async def _assess_restart_need(self, change: events.AssessChange) -> None:
         content, server = self.machine.content_of(change.planned.name), change.planned.roles[0].server
@@ -375,8 +375,8 @@ class ServerShell:
         is_second = (
             content.target is not None and content.version.revision in content.target.content.second_schema
         )
-        stage = rehearsal.CheckEnv(server, self._layout, self._catalogue, self._env.launcher, is_second)
-        restarts = await restart_check.restarts_all_programs(stage, change.running, change.planned)
+        check_env = rehearsal.CheckEnv(server, self._layout, self._catalogue, self._env.launcher, is_second)
+        restarts = await restart_check.restarts_all_programs(check_env, change.running, change.planned)
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
 
     async def _import_bundle_file(self, _request: None) -> bytes:

@@ -196,9 +196,9 @@ class Member:
             mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots))
         )
         root = disk.DirectoryDisk(directory)
-        here = server_state.ServerState(root, self.own.identity, first, content, None, self.own)
+        local_state = server_state.ServerState(root, self.own.identity, first, content, None, self.own)
         group = member_setup.group_settings(
-            journal.Identity(CLUSTER, self.members[0], self.members), here, clock.SystemClock()
+            journal.Identity(CLUSTER, self.members[0], self.members), local_state, clock.SystemClock()
         )
         self.port, other = test_store_hostile_peers.free_port(), test_store_hostile_peers.free_port()
         addresses = {self.members[0]: (ADDRESS, self.port), self.members[1]: (ADDRESS, other)}

@@ -121,14 +121,14 @@ def understood(ask: api_client.Ask) -> tuple[routes.Route, Any]:
         query = parameters.validated_query(
             urllib.parse.parse_qs(parts.query, keep_blank_values=True), route.query
         )
-        given = parameters.RequestParts(
+        request_parts = parameters.RequestParts(
             path={name: urllib.parse.unquote(value) for name, value in match.groupdict().items()},
             query=query,
             body=ask.body,
             media_type=ask.headers.get("Content-Type", ""),
             if_match=ask.headers.get("If-Match", ""),
         )
-        return route, build.request(route, given)
+        return route, build.request(route, request_parts)
     raise errors.NotFoundError(f"no route for {ask.method} {ask.path}")
 
 

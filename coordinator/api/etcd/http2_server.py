@@ -64,7 +64,7 @@ class Server:
         self.is_closing = False
 
     async def serve(
-        self, connected: socket.socket, context: ssl.SSLContext, guest: connections.ClientConnection
+        self, connected: socket.socket, context: ssl.SSLContext, client: connections.ClientConnection
     ) -> None:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
@@ -76,7 +76,7 @@ class Server:
         """
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         tcp.limit_unsent(connected, http2.BURST_BYTES)
-        connection = Connection(self, guest)
+        connection = Connection(self, client)
         await tls_transport.start(connected, context, connection, server_side=True, may_reject=False)
         try:
             await connection.lost.wait()
@@ -106,7 +106,7 @@ class Server:
 class Connection(asyncio.Protocol):
     """One client's connection after its TLS handshake. It implements `http2.StreamCallbacks`."""
 
-    def __init__(self, server: Server, guest: connections.ClientConnection) -> None:
+    def __init__(self, server: Server, client: connections.ClientConnection) -> None:
         self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
         self.server = server
         self.requests, self.responses = (
@@ -124,7 +124,7 @@ class Connection(asyncio.Protocol):
         self.login: tuple[object, str] = None, ""
         """The headers of the last request, and their token. Requests with equal headers share one object."""
         self.loop = asyncio.get_running_loop()
-        self._client_connection = guest
+        self._client_connection = client
         self._calls: dict[int, Exchange] = {}
         self._transport: asyncio.Transport
         self._will_flush = self._was_used = self._is_full = self._is_deaf = False

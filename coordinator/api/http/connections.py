@@ -132,20 +132,20 @@ class ClientConnections:
         """The maximum number of connections, apart from those for long polls."""
         return self._limit
 
-    def try_add(self, guest: ClientConnection) -> bool:
+    def try_add(self, client: ClientConnection) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
         while len(self._all) - min(len(self._polling), self._long_polls) >= self._limit:
-            if not self._idle.evict_one(guest.source):
-                self._log_limit_reached(guest.source)
+            if not self._idle.evict_one(client.source):
+                self._log_limit_reached(client.source)
                 return False
         self._reported = self._reported and len(self._all) > self._limit // 2
-        self._all[guest.inner] = guest
-        guest.ticket = self._idle.register(guest.source, functools.partial(self._evict, guest))
+        self._all[client.inner] = client
+        client.ticket = self._idle.register(client.source, functools.partial(self._evict, client))
         return True
 
-    def leave(self, guest: ClientConnection) -> None:
-        self._idle.unregister(guest.ticket)
-        self._forget(guest)
+    def leave(self, client: ClientConnection) -> None:
+        self._idle.unregister(client.ticket)
+        self._forget(client)
 
     def _forget(self, client: ClientConnection) -> None:
         self._all.pop(client.inner, None)
@@ -215,7 +215,7 @@ class ProtocolSwitch(typing.Protocol):
         """Return the TLS context for the next HTTP/1.1 connection."""
         ...
 
-    async def serve_other(self, connected: socket.socket, guest: ClientConnection) -> bool:
+    async def serve_other(self, connected: socket.socket, client: ClientConnection) -> bool:
         """If the client uses the second protocol rather than HTTP/1.1, serve the connection until it closes and
         return True. If the client uses HTTP/1.1, return False without consuming any data.
         """

@@ -112,7 +112,7 @@ class Forwarder:
         """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
     async def ask(
-        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct | None
+        self, route: routes.Route, metadata: RequestMetadata, request: msgspec.Struct | None
     ) -> Answer:
         """Forward a request to the coordinator, and return the response.
 
@@ -121,18 +121,18 @@ class Forwarder:
         """
         wait_s = getattr(request, "wait_s", 0.0)
         if wait_s <= 0:
-            return await self._forward_with_cache(route, asking, request)
+            return await self._forward_with_cache(route, metadata, request)
         assert request is not None
-        self._check_room(route, asking.token)
+        self._check_room(route, metadata.token)
         self.waiting += 1
-        self._by_token[asking.token] += 1
+        self._by_token[metadata.token] += 1
         try:
-            return await self._long_poll(route, asking, request, wait_s)
+            return await self._long_poll(route, metadata, request, wait_s)
         finally:
             self.waiting -= 1
-            self._by_token[asking.token] -= 1
-            if not self._by_token[asking.token]:
-                del self._by_token[asking.token]
+            self._by_token[metadata.token] -= 1
+            if not self._by_token[metadata.token]:
+                del self._by_token[metadata.token]
 
     @property
     def capacity(self) -> int:
@@ -162,64 +162,66 @@ class Forwarder:
         )
 
     async def _long_poll(
-        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct, wait_s: float
+        self, route: routes.Route, metadata: RequestMetadata, request: msgspec.Struct, wait_s: float
     ) -> Answer:
         end, index = self.clock.monotonic() + wait_s, getattr(request, "index", None)
         while True:
             left_s = max(0.0, end - self.clock.monotonic())
             poll_request = msgspec.structs.replace(request, wait_s=min(left_s, parameters.WAIT_S))
-            code, data = await self._send(route.verb, asking, poll_request)
+            code, data = await self._send(route.verb, metadata, poll_request)
             is_last_poll = left_s <= parameters.WAIT_S or index is None
             if code or is_last_poll or msgspec.json.decode(data, type=_Indexed).index > (index or 0):
                 return Answer(code, data)
 
     async def _forward_with_cache(
-        self, route: routes.Route, asking: RequestMetadata, request: msgspec.Struct | None
+        self, route: routes.Route, metadata: RequestMetadata, request: msgspec.Struct | None
     ) -> Answer:
         if not route.cached:
-            return Answer(*await self._send(route.verb, asking, request))
+            return Answer(*await self._send(route.verb, metadata, request))
         question, now = answer_cache.request_key(request), self.clock.monotonic()
         try:
-            code, data = await self._send(route.verb, asking, request)
+            code, data = await self._send(route.verb, metadata, request)
         except errors.TiercastError as problem:
-            before = self._cached_response(problem.code, route, asking, question)
+            before = self._cached_response(problem.code, route, metadata, question)
             if before is None:
                 raise
             return before
         if not code:
-            self._kept.put(asking.token, route.verb, question, data, now)
-        return self._cached_response(code, route, asking, question) or Answer(code, data)
+            self._kept.put(metadata.token, route.verb, question, data, now)
+        return self._cached_response(code, route, metadata, question) or Answer(code, data)
 
     def _cached_response(
-        self, code: str, route: routes.Route, asking: RequestMetadata, question: bytes
+        self, code: str, route: routes.Route, metadata: RequestMetadata, question: bytes
     ) -> Answer | None:
         if code not in errors.OUTAGE:
             return None
-        answer = self._kept.get(asking.token, route.verb, question, self.clock.monotonic())
+        answer = self._kept.get(metadata.token, route.verb, question, self.clock.monotonic())
         return None if answer is None else Answer("", answer.data, answer.header)
 
-    async def events(self, asking: RequestMetadata, request: views.Events) -> views.EventsView:
+    async def events(self, metadata: RequestMetadata, request: views.Events) -> views.EventsView:
         """Fetch events for a client of the event stream. Raises `TiercastError` if the coordinator rejects the
         request or is unreachable.
         """
-        code, data = await self._send(base.Verb.EVENTS, asking, request)
+        code, data = await self._send(base.Verb.EVENTS, metadata, request)
         if code:
             raise CoordinatorError(problems.from_response(code, data))
         return msgspec.json.decode(data, type=views.EventsView)
 
-    async def verify_token(self, asking: RequestMetadata) -> None:
+    async def verify_token(self, metadata: RequestMetadata) -> None:
         """Ask the coordinator to verify the caller's token. Raises `CoordinatorError` if the coordinator rejects the
         token, and another `TiercastError` if the coordinator cannot be reached.
         """
-        code, data = await self._send(base.Verb.WHOAMI, asking, None)
+        code, data = await self._send(base.Verb.WHOAMI, metadata, None)
         if code:
             raise CoordinatorError(problems.from_response(code, data))
 
     async def _send(
-        self, verb: base.Verb, asking: RequestMetadata, request: msgspec.Struct | None
+        self, verb: base.Verb, metadata: RequestMetadata, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)
-        call = base.Call(asking.token, asking.source, asking.request_id, body, asking.trace, asking.mode)
+        call = base.Call(
+            metadata.token, metadata.source, metadata.request_id, body, metadata.trace, metadata.mode
+        )
         try:
             with anyio.fail_after(UPSTREAM_S):
                 code, data = await self._upstream.ask(verb, msgspec.msgpack.encode(call))
@@ -231,7 +233,7 @@ class Forwarder:
             )
         logged_out = verb is base.Verb.LOGOUT and not code
         self._kept.invalidate_caller(
-            asking.token, verb, errors.UnauthenticatedError.code if logged_out else code
+            metadata.token, verb, errors.UnauthenticatedError.code if logged_out else code
         )
         if verb in ENDING and not code:
             self.on_ending()

@@ -37,7 +37,7 @@ class MetricsEndpoint:
     async def respond(self, request: web.Request, request_id: str) -> web.Response:
         """Serve the metrics. Raises `TiercastError` if the token is rejected or the server is unreachable."""
         token = session.token(request)
-        asking = forwarding.RequestMetadata(token, request.remote or "", request_id)
+        metadata = forwarding.RequestMetadata(token, request.remote or "", request_id)
         if "server" in request.query or "machines" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
             given = parameters.validated_query(query, _ROUTE.query)
@@ -47,12 +47,12 @@ class MetricsEndpoint:
                     "the parameter machines must be true, and cannot be combined with server"
                 )
             wanted = views.Metrics(server=given.get("server", ""), machines="machines" in given)
-            return _metrics_response(metrics.text(await self._fetch_metrics(asking, wanted)))
+            return _metrics_response(metrics.text(await self._fetch_metrics(metadata, wanted)))
         if not token:
             return _metrics_response(self._meters.text())
         families: tuple[measurements.Family, ...] = ()
         try:
-            families = await self._fetch_metrics(asking, views.Metrics())
+            families = await self._fetch_metrics(metadata, views.Metrics())
         except errors.TiercastError as problem:
             if problem.code in _REFUSED:
                 raise
@@ -66,12 +66,12 @@ class MetricsEndpoint:
         discovery (`http_sd_configs`). Raises `TiercastError` if the coordinator rejects the request or is
         unreachable.
         """
-        asking = forwarding.RequestMetadata(session.token(request), request.remote or "", request_id)
+        metadata = forwarding.RequestMetadata(session.token(request), request.remote or "", request_id)
         sites: dict[str, list[str]] = {}
         after = ""
         while True:
             arguments = views.Servers(after=after, limit=_LIST.page)
-            page = self._read(await self._upward.ask(_LIST, asking, arguments), views.ServersView)
+            page = self._read(await self._upward.ask(_LIST, metadata, arguments), views.ServersView)
             for server in page.servers:
                 if server.site:  # a parked one has none
                     sites.setdefault(server.site, []).append(server.server)
@@ -82,9 +82,9 @@ class MetricsEndpoint:
         return web.Response(body=msgspec.json.encode(groups), content_type=parameters.JSON)
 
     async def _fetch_metrics(
-        self, asking: forwarding.RequestMetadata, wanted: views.Metrics
+        self, metadata: forwarding.RequestMetadata, wanted: views.Metrics
     ) -> tuple[measurements.Family, ...]:
-        answer = await self._upward.ask(_ROUTE, asking, wanted)
+        answer = await self._upward.ask(_ROUTE, metadata, wanted)
         return self._read(answer, views.MetricsView).families
 
     @staticmethod

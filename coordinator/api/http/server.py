@@ -228,21 +228,21 @@ class _Handlers:
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
         mode = compatibility.parse_mode(request.headers.get(compatibility.HEADER, ""))
-        asking = forwarding.RequestMetadata(
+        metadata = forwarding.RequestMetadata(
             session.token(request), request.remote or "", request[_ID], trace, mode
         )
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)
-            ask = functools.partial(self._upward.events, asking)
+            ask = functools.partial(self._upward.events, metadata)
             with self._clients.mark_busy(request.protocol):
                 return await self._hub.serve(request, ask, arguments.after, {REQUEST_ID: request[_ID]})
         size_bytes = bodies.declared_size(request, route.body)
         if size_bytes > bodies.SMALL_BYTES:
-            await self._upward.verify_token(asking)
+            await self._upward.verify_token(metadata)
         with self._budget.reserve(size_bytes):
             arguments = build.request(route, await _read_request(route, request))
-            answer = await self._forward(route, asking, arguments, request.protocol)
+            answer = await self._forward(route, metadata, arguments, request.protocol)
         if answer.code:
             problem = problems.from_response(answer.code, answer.data)
             return _problem(_refine_problem(problem, request, route), request[_ID])
@@ -255,7 +255,7 @@ class _Handlers:
     async def _forward(
         self,
         route: routes.Route,
-        asking: forwarding.RequestMetadata,
+        metadata: forwarding.RequestMetadata,
         arguments: msgspec.Struct | None,
         protocol: web.RequestHandler,
     ) -> forwarding.Answer:
@@ -264,7 +264,7 @@ class _Handlers:
         answer = None
         try:
             with self._clients.mark_busy(protocol):
-                answer = await self._upward.ask(route, asking, arguments)
+                answer = await self._upward.ask(route, metadata, arguments)
         finally:
             if answer is None or answer.code:
                 self._clients.set_polling(protocol, is_polling=False)
@@ -280,7 +280,7 @@ async def _read_request(route: routes.Route, request: web.Request) -> parameters
             f"the request body has the unsupported charset {str(request.charset)[:40]!r}",
             hint="encode the request body as UTF-8",
         )
-    given = parameters.RequestParts(
+    parts = parameters.RequestParts(
         path=dict(request.match_info),
         query=parameters.validated_query(selectors.merge_repeated(query, user_agent), route.query),
         body=await bodies.read(request, route.body) if request.body_exists else b"",
@@ -289,8 +289,8 @@ async def _read_request(route: routes.Route, request: web.Request) -> parameters
         idempotency_key=request.headers.get(IDEMPOTENCY_KEY, ""),
         last_event=request.headers.get(LAST_EVENT, "")[:LAST_EVENT_CHARACTERS],
     )
-    selectors.check_body(route, given)
-    return given
+    selectors.check_body(route, parts)
+    return parts
 
 
 def _idempotency_key(request: web.Request) -> str:

@@ -199,8 +199,8 @@ class Sessions:
         arguments: msgspec.Struct,
         answer: type[_Answer],
     ) -> _Answer:
-        asking = forwarding.RequestMetadata(caller[0], request.remote or "", caller[1])
-        result = await self._upward.ask(routes.BY_VERB[verb], asking, arguments)
+        metadata = forwarding.RequestMetadata(caller[0], request.remote or "", caller[1])
+        result = await self._upward.ask(routes.BY_VERB[verb], metadata, arguments)
         if result.code:
             raise forwarding.CoordinatorError(problems.from_response(result.code, result.data))
         return msgspec.json.decode(result.data, type=answer)

@@ -25,14 +25,14 @@ _LEASE_ID = re.compile(r"\d{1,19}", re.ASCII)
 _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 
-def request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     """Combine the path, query and body into one request for the coordinator."""
-    decoded = _SPECIAL.get(route.request, _build_generic_request)(route, given)
+    decoded = _SPECIAL.get(route.request, _build_generic_request)(route, parts)
     for name, field in _fields(route.request).items():
         value = getattr(decoded, name)
         if isinstance(value, base.Source) and (field.required or value != base.Source()):
             _require_one_source(value)
-    return _with_idempotency_key(given, _with_if_match(given, decoded))
+    return _with_idempotency_key(parts, _with_if_match(parts, decoded))
 
 
 @functools.cache
@@ -40,19 +40,19 @@ def _fields(kind: type[msgspec.Struct]) -> dict[str, msgspec.structs.FieldInfo]:
     return {field.name: field for field in msgspec.structs.fields(kind)}
 
 
-def _build_generic_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _build_generic_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     result: dict[str, Any] = {
-        _field_name_for(route, key): _parse_path_parameter(route, given, key) for key in route.path_parameters
+        _field_name_for(route, key): _parse_path_parameter(route, parts, key) for key in route.path_parameters
     }
     if not route.body.read:
-        result |= _fields_from_query(route, given)
-    elif (file := _document(route, given)) is not None:
+        result |= _fields_from_query(route, parts)
+    elif (file := _document(route, parts)) is not None:
         takes_files = "files" in _fields(route.request)
         result |= {"files": (file,)} if takes_files else {"source": base.Source(files=(file,))}
-        result |= _fields_from_query(route, given)
+        result |= _fields_from_query(route, parts)
     else:
         body = parameters.decode_body(
-            given, route.body_type or route.request, may_be_empty=_accepts_empty_body(route)
+            parts, route.body_type or route.request, may_be_empty=_accepts_empty_body(route)
         )
         if route.body_type is None:
             return msgspec.structs.replace(body, **result)
@@ -63,12 +63,12 @@ def _build_generic_request(route: routes.Route, given: parameters.RequestParts) 
     return route.request(**result)
 
 
-def _document(route: routes.Route, given: parameters.RequestParts) -> base.File | None:
+def _document(route: routes.Route, parts: parameters.RequestParts) -> base.File | None:
     """Return the request body as a configuration document. Return None if the route does not accept documents or
     the body is not a document.
     """
     takes_one = _fields(route.request).keys() & {"files", "source"}
-    return parameters.document(given) if takes_one else None
+    return parameters.document(parts) if takes_one else None
 
 
 def _accepts_empty_body(route: routes.Route) -> bool:
@@ -83,10 +83,10 @@ def _field_name_for(route: routes.Route, key: str) -> str:
     return route.aliases.get(key, "wait_s" if key == "wait" else key)
 
 
-def _parse_path_parameter(route: routes.Route, given: parameters.RequestParts, key: str) -> str | int:
+def _parse_path_parameter(route: routes.Route, parts: parameters.RequestParts, key: str) -> str | int:
     if _fields(route.request)[_field_name_for(route, key)].type is not int:
-        return parameters.name(given, key)
-    text = given.path[key]
+        return parameters.name(parts, key)
+    text = parts.path[key]
     if not (parameters.NUMBER.fullmatch(text) or (key == "lease" and _is_lease_id(text))):
         raise errors.NotFoundError(
             f"the request path contains an invalid {key} {text[:40]!r}", hint=f"give the {key} as a number"
@@ -99,17 +99,17 @@ def _is_lease_id(text: str) -> bool:
     return bool(_LEASE_ID.fullmatch(text)) and int(text) < 2**63
 
 
-def _fields_from_query(route: routes.Route, given: parameters.RequestParts) -> dict[str, Any]:
+def _fields_from_query(route: routes.Route, parts: parameters.RequestParts) -> dict[str, Any]:
     """Convert the query parameters to fields of the coordinator request. Parameters that are not fields of the
     request, such as the file name of a document, are skipped.
     """
     fields = _fields(route.request)
     known = {
         key: fields[_field_name_for(route, key)]
-        for key in given.query
+        for key in parts.query
         if _field_name_for(route, key) in fields
     }
-    result = {field.name: _parse_query_value(given, key, field.type) for key, field in known.items()}
+    result = {field.name: _parse_query_value(parts, key, field.type) for key, field in known.items()}
     if route.page:
         result |= {"limit": max(1, min(result.get("limit", fields["limit"].default), route.page))}
         _validate_cursor(result.get("after", ""))
@@ -125,20 +125,20 @@ def _validate_cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a 
     return str(after)
 
 
-def _parse_query_value(given: parameters.RequestParts, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
+def _parse_query_value(parts: parameters.RequestParts, key: str, kind: Any) -> Any:  # noqa: ANN401 a type, and a value of it
     if typing.get_origin(kind) is typing.Literal:
-        return parameters.choice(given, key, typing.get_args(kind))
-    return _READ[kind](given, key)
+        return parameters.choice(parts, key, typing.get_args(kind))
+    return _READ[kind](parts, key)
 
 
-def _parse_wait_or_timestamp(given: parameters.RequestParts, key: str) -> float:
+def _parse_wait_or_timestamp(parts: parameters.RequestParts, key: str) -> float:
     if key == "wait":
-        return min(durations.parse_seconds(given.query[key]), limits.HTTP_WAIT_S)
-    return parameters.timestamp(given, key)
+        return min(durations.parse_seconds(parts.query[key]), limits.HTTP_WAIT_S)
+    return parameters.timestamp(parts, key)
 
 
 _READ: dict[Any, Callable[[parameters.RequestParts, str], Any]] = {
-    str: lambda given, key: given.query[key],
+    str: lambda parts, key: parts.query[key],
     bool: parameters.flag,
     int: parameters.number,
     float: _parse_wait_or_timestamp,
@@ -148,24 +148,24 @@ _READ: dict[Any, Callable[[parameters.RequestParts, str], Any]] = {
 # --- special cases ------------------------------------------------------------------------------------------------------
 
 
-def _build_rollout_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _build_rollout_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     """Build the coordinator request that asks for the state of a rollout. The request also asks for the server
     counts of each site, unless the query contains `by_site=false`.
     """
     return _build_generic_request(
-        route, msgspec.structs.replace(given, query={"by_site": "true", **given.query})
+        route, msgspec.structs.replace(parts, query={"by_site": "true", **parts.query})
     )
 
 
-def _events(_route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
+def _events(_route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     """Build the request for the event stream. The event to resume after comes from the `Last-Event-ID` header.
     Clients that cannot send headers can use the query parameter `after` instead.
     """
-    return views.Events(after=given.last_event or _validate_cursor(given.query.get("after", "")))
+    return views.Events(after=parts.last_event or _validate_cursor(parts.query.get("after", "")))
 
 
-def _build_revision_request(route: routes.Route, given: parameters.RequestParts) -> msgspec.Struct:
-    which, document = given.path["revision"], route.path.endswith("/document")
+def _build_revision_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
+    which, document = parts.path["revision"], route.path.endswith("/document")
     if which == "active":
         return base.Show(document=document)
     if parameters.NUMBER.fullmatch(which) and int(which):
@@ -197,26 +197,26 @@ def _require_one_source(source: base.Source) -> None:
         )
 
 
-def _with_if_match(given: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
+def _with_if_match(parts: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the generation and revision from the If-Match header into the request, so that the change is made only
     if that revision is active. If there is no such header, the condition from the body is kept.
     """
-    if "if_generation" not in request.__struct_fields__ or given.if_match in {"", "*"}:
+    if "if_generation" not in request.__struct_fields__ or parts.if_match in {"", "*"}:
         return request
-    match = _ETAG.fullmatch(given.if_match)
+    match = _ETAG.fullmatch(parts.if_match)
     if match is None:
         raise errors.UsageError(
-            f"If-Match contains an invalid ETag: {given.if_match[:40]!r}",
+            f"If-Match contains an invalid ETag: {parts.if_match[:40]!r}",
             hint='use the form "<generation>.<revision>" including the quotes, as in "1.42"',
         )
     return msgspec.structs.replace(request, if_generation=int(match[1]), if_revision=int(match[2]))
 
 
-def _with_idempotency_key(given: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
+def _with_idempotency_key(parts: parameters.RequestParts, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the Idempotency-Key header into the `request` field of a key-value write, so that the coordinator does
     not apply a retried write twice.
     """
-    key, body_key = given.idempotency_key, getattr(request, "request", None)
+    key, body_key = parts.idempotency_key, getattr(request, "request", None)
     if body_key is None or not key:
         return request
     if body_key and body_key != key:

@@ -64,20 +64,20 @@ class _Kind(msgspec.Struct, frozen=True):
     schema: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 
 
-def document(given: RequestParts) -> base.File | None:
+def document(parts: RequestParts) -> base.File | None:
     """Return the request body as a configuration document. Return None if the body is a JSON API request rather
     than a document.
     """
-    file_name = given.query.get("name", "")
-    if given.media_type in YAML:
-        return base.File(file_name or "document.yaml", _text(given.body))
-    if given.media_type != JSON:
+    file_name = parts.query.get("name", "")
+    if parts.media_type in YAML:
+        return base.File(file_name or "document.yaml", _text(parts.body))
+    if parts.media_type != JSON:
         raise MediaTypeError(
-            f"the request body has the unsupported media type {given.media_type[:60] or 'none'!r}",
+            f"the request body has the unsupported media type {parts.media_type[:60] or 'none'!r}",
             hint="send the request as application/json; a configuration document can also be sent as application/yaml",
         )
     try:
-        text = _text(given.body)
+        text = _text(parts.body)
         kind = msgspec.json.decode(text, type=_Kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _syntax_error(error) from None
@@ -89,16 +89,16 @@ def document(given: RequestParts) -> base.File | None:
 _Request = TypeVar("_Request", bound=msgspec.Struct)
 
 
-def decode_body(given: RequestParts, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:
-    if not given.body and may_be_empty:
+def decode_body(parts: RequestParts, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:
+    if not parts.body and may_be_empty:
         return kind()
-    if given.media_type != JSON:
+    if parts.media_type != JSON:
         raise MediaTypeError(
-            f"the request body has the unsupported media type {given.media_type[:60] or 'none'!r}",
+            f"the request body has the unsupported media type {parts.media_type[:60] or 'none'!r}",
             hint="send the body as application/json",
         )
     try:
-        return msgspec.json.decode(given.body, type=kind)
+        return msgspec.json.decode(parts.body, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _syntax_error(error) from None
 
@@ -118,15 +118,15 @@ def _text(body: bytes) -> str:
         raise MalformedBodyError(f"the request body is {error.message}", hint=error.hint) from None
 
 
-def number(given: RequestParts, key: str) -> int:
-    text = given.query[key]
+def number(parts: RequestParts, key: str) -> int:
+    text = parts.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(f"the query parameter {key} must be a whole number, not {text[:40]!r}")
     return int(text)
 
 
-def timestamp(given: RequestParts, key: str) -> float:
-    text = given.query[key]
+def timestamp(parts: RequestParts, key: str) -> float:
+    text = parts.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(
             f"the query parameter {key} must be a Unix time in seconds, not {text[:40]!r}",
@@ -135,15 +135,15 @@ def timestamp(given: RequestParts, key: str) -> float:
     return float(text)
 
 
-def flag(given: RequestParts, key: str) -> bool:
-    text = given.query[key].lower()
+def flag(parts: RequestParts, key: str) -> bool:
+    text = parts.query[key].lower()
     if text not in _TRUE | _FALSE:
         raise errors.UsageError(f"the query parameter {key} must be true or false, not {text[:40]!r}")
     return text in _TRUE
 
 
-def choice(given: RequestParts, key: str, known: tuple[str, ...]) -> str:
-    text = given.query[key]
+def choice(parts: RequestParts, key: str, known: tuple[str, ...]) -> str:
+    text = parts.query[key]
     if text not in known:
         raise errors.UsageError(
             f"the query parameter {key} must be {' or '.join(filter(None, known))} if it is given, "
@@ -152,8 +152,8 @@ def choice(given: RequestParts, key: str, known: tuple[str, ...]) -> str:
     return text
 
 
-def name(given: RequestParts, key: str) -> str:
-    text = given.path[key]
+def name(parts: RequestParts, key: str) -> str:
+    text = parts.path[key]
     if not _NAME.fullmatch(text):
         raise errors.NotFoundError(f"the request path contains an invalid {key} {text[:80]!r}")
     return text

@@ -42,13 +42,13 @@ def merge_repeated(query: Mapping[str, list[str]], user_agent: str) -> dict[str,
     return result
 
 
-def check_body(route: routes.Route, given: parameters.RequestParts, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
+def check_body(route: routes.Route, parts: parameters.RequestParts, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
     """Raise `UsageError` if a selector in the request body is blank or has an empty entry."""
     field = IN_BODY.get(route.body_type or route.request)
-    if field is None or given.path.get("action", "skip") != "skip":
+    if field is None or parts.path.get("action", "skip") != "skip":
         return
     # A malformed body is reported when the request is built.
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        value = msgspec.json.decode(given.body, type=dict[str, object]).get(field)
+        value = msgspec.json.decode(parts.body, type=dict[str, object]).get(field)
         if isinstance(value, str) and value:
             name_lists.join_values(f"the field {field}", [value])

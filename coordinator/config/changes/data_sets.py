@@ -50,35 +50,37 @@ class _RunningUserRoles(msgspec.Struct, frozen=True):
 
 
 def data_loss_obstacles(
-    pair: document_pair.ChangeRuleInput,
+    rule_input: document_pair.ChangeRuleInput,
     states: States | None = None,
     older: Collection[names.ServerName] = (),
 ) -> Iterator[_Obstacle]:
     """Yield what endangers data in a change. The servers in `older` run a release that starts every revision unchecked."""
-    changed = model.changed_names(pair.old.roles, pair.new.roles)
-    roles = (one.roles[name] for name in changed for one in (pair.old, pair.new) if name in one.roles)
+    changed = model.changed_names(rule_input.old.roles, rule_input.new.roles)
+    roles = (
+        one.roles[name] for name in changed for one in (rule_input.old, rule_input.new) if name in one.roles
+    )
     if not any(
-        _has_data(pair, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)
+        _has_data(rule_input, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)
     ):
         return
-    old, new = _running_user_roles(pair.old), _running_user_roles(pair.new)
-    yield from _duplicate_identity_obstacles(pair.new)
+    old, new = _running_user_roles(rule_input.old), _running_user_roles(rule_input.new)
+    yield from _duplicate_identity_obstacles(rule_input.new)
     yield from _merge_obstacles(old, new)
     fresh = _new_sets(old, new)
     for members in old.sets.values():
-        if changed.isdisjoint(one.name for one in members) or not _has_data(pair, members[0]):
+        if changed.isdisjoint(one.name for one in members) or not _has_data(rule_input, members[0]):
             continue
         successors = [new.roles[_key(one)] for one in members if _key(one) in new.roles]
         if not successors:
-            yield from _check_replaced(pair, members, fresh)
+            yield from _check_replaced(rule_input, members, fresh)
         elif len(set(map(_set_of, successors))) > 1:
-            if not _is_dissolved(pair.old, members, successors):
+            if not _is_dissolved(rule_input.old, members, successors):
                 yield _split_obstacle(members, successors)
         elif states is not None:
             yield from _check_standby_handover(members, successors, states, older)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
-                yield from _check_renamed(pair, before, after, older)
+                yield from _check_renamed(rule_input, before, after, older)
 
 
 def document_obstacles(
@@ -111,15 +113,15 @@ def instances_by_member(
 
 def describe_data_risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
     """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty string."""
-    pair, sets = _pair(old, new, {}), _running_user_roles(old).sets
+    rule_input, sets = _pair(old, new, {}), _running_user_roles(old).sets
     found = [
         (one.rule, one.message)
-        for one in data_loss_obstacles(pair)
+        for one in data_loss_obstacles(rule_input)
         if one.forbids and server in (one.concerns or ())
     ]
     found += [
         ("D4", f"{before.name} would move from {before.server} to {after.server} without its data")
-        for before, after in document_pair.moved_roles(pair)
+        for before, after in document_pair.moved_roles(rule_input)
         if server in {before.server, after.server}
         and identities.is_stateful(before)
         and not any(standby.role_of(new, _key(one)) for one in sets[_set_of(before)])
@@ -217,10 +219,10 @@ def _distinct_by_params(roles: Iterable[_Role]) -> Iterable[_Role]:
     return {(id(one.params), one.type): one for one in roles}.values()
 
 
-def _has_data(pair: document_pair.ChangeRuleInput, placed: _Role) -> bool:
+def _has_data(rule_input: document_pair.ChangeRuleInput, placed: _Role) -> bool:
     if placed.type in references.PROGRAMS:
         return identities.is_stateful(placed)
-    return placed.type not in model.CORE_TYPES and document_pair.is_stateful(pair, placed)
+    return placed.type not in model.CORE_TYPES and document_pair.is_stateful(rule_input, placed)
 
 
 def _duplicate_identity_obstacles(new: expansion.Expanded) -> Iterator[_Obstacle]:
@@ -276,7 +278,7 @@ def _split_obstacle(members: list[_Role], successors: list[_Role]) -> _Obstacle:
 
 
 def _check_replaced(
-    pair: document_pair.ChangeRuleInput, members: list[_Role], fresh: list[list[_Role]]
+    rule_input: document_pair.ChangeRuleInput, members: list[_Role], fresh: list[list[_Role]]
 ) -> Iterator[_Obstacle]:
     """Check a data set of which no copy remains. Removing a data set leaves its data on the servers, and is allowed
     unless other instances take its place.
@@ -296,14 +298,14 @@ def _check_replaced(
                 yield _Obstacle("D15", before.name, message, steps, concerns=_servers((before, placed)))
             continue
         is_stated = all(one.params.get(expansion.IDENTITY) == one.name for one in successors)
-        pairs = [(old, new) for old in members for new in successors if _resembles(pair, old, new)]
+        pairs = [(old, new) for old in members for new in successors if _resembles(rule_input, old, new)]
         if is_stated or not pairs:
             continue
-        staying = [one for one in members if one.server in pair.new_places]
+        staying = [one for one in members if one.server in rule_input.new_places]
         message = f"{_format_roles(successors)} would start without the data of {_format_roles(members)}"
         steps, forbids = (
-            _steps_to_declare_successor(pair, lost, successors),
-            any(_is_declared_successor(pair, *one) for one in pairs),
+            _steps_to_declare_successor(rule_input, lost, successors),
+            any(_is_declared_successor(rule_input, *one) for one in pairs),
         )
         yield _Obstacle(
             "D15",
@@ -317,40 +319,51 @@ def _check_replaced(
             return
 
 
-def _resembles(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
+def _resembles(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
     """Return whether anything suggests that a new role is meant to continue the work of a removed role."""
     if old.type != new.type:
         return False
     if _has_same_name_or_set(old, new):
         return True
     assert old.site is not None
-    is_new_site = old.site not in pair.new.document.sites and new.site not in pair.old.document.sites
-    if pair.renamed.get(old.site, old.site) != new.site and not (is_new_site and old.address == new.address):
+    is_new_site = (
+        old.site not in rule_input.new.document.sites and new.site not in rule_input.old.document.sites
+    )
+    if rule_input.renamed.get(old.site, old.site) != new.site and not (
+        is_new_site and old.address == new.address
+    ):
         return False
     port = references.port(old.type, old.params)
     return (
-        _shares_template(pair, old, new)
-        or (_has_data(pair, new) and _executable(old) == _executable(new))
-        or (_has_data(pair, new) and port is not None and port == references.port(new.type, new.params))
+        _shares_template(rule_input, old, new)
+        or (_has_data(rule_input, new) and _executable(old) == _executable(new))
+        or (_has_data(rule_input, new) and port is not None and port == references.port(new.type, new.params))
     )
 
 
-def _is_declared_successor(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
+def _is_declared_successor(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
     """Return whether the documents declare that two roles that resemble each other run the same program for the same
     site.
     """
     if _has_same_name_or_set(old, new):
         return True
     assert old.site is not None
-    if pair.renamed.get(old.site, old.site) != new.site:
+    if rule_input.renamed.get(old.site, old.site) != new.site:
         # `--allow-removals` confirms that one site is closed, but cannot say which of several.
-        closed = pair.old.document.sites.keys() - pair.new.document.sites.keys() - pair.renamed.keys()
-        servers = (one for site in closed for one in pair.old.document.structure.get(site, ()))
-        if sum(old.address in pair.old.document.servers[one].interfaces.values() for one in servers) < 2:
+        closed = (
+            rule_input.old.document.sites.keys()
+            - rule_input.new.document.sites.keys()
+            - rule_input.renamed.keys()
+        )
+        servers = (one for site in closed for one in rule_input.old.document.structure.get(site, ()))
+        if (
+            sum(old.address in rule_input.old.document.servers[one].interfaces.values() for one in servers)
+            < 2
+        ):
             return False
-    if not _shares_template(pair, old, new):
+    if not _shares_template(rule_input, old, new):
         return _program_parameters(old) == _program_parameters(new)
-    own = (pair.old.document.roles[old.name].params, pair.new.document.roles[new.name].params)
+    own = (rule_input.old.document.roles[old.name].params, rule_input.new.document.roles[new.name].params)
     return old.params.get("command") == new.params.get("command") or not any("command" in one for one in own)
 
 
@@ -358,9 +371,9 @@ def _has_same_name_or_set(old: _Role, new: _Role) -> bool:
     return old.name == new.name or bool(old.lease and _set_of(old) == _set_of(new))
 
 
-def _shares_template(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
-    template = pair.old.document.roles[old.name].like
-    return template is not None and template == pair.new.document.roles[new.name].like
+def _shares_template(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> bool:
+    template = rule_input.old.document.roles[old.name].like
+    return template is not None and template == rule_input.new.document.roles[new.name].like
 
 
 def _program_parameters(placed: _Role) -> list[object]:
@@ -374,10 +387,10 @@ def _executable(placed: _Role) -> object:
 
 
 def _steps_to_declare_successor(
-    pair: document_pair.ChangeRuleInput, lost: _Role, successors: list[_Role]
+    rule_input: document_pair.ChangeRuleInput, lost: _Role, successors: list[_Role]
 ) -> change_rules.Steps:
     new = next((one for one in successors if one.server == lost.server), successors[0])
-    if lost.site not in pair.new.document.sites and lost.site not in pair.renamed:
+    if lost.site not in rule_input.new.document.sites and lost.site not in rule_input.renamed:
         keeping = f"if the site {new.site} is the former {lost.site}, add `former: [{lost.site}]` to it"
     elif lost.type not in references.PROGRAMS:
         keeping = f"to keep the data, keep the name {lost.name} and the server {lost.server}"
@@ -422,12 +435,12 @@ def _check_standby_handover(
 
 
 def _check_renamed(
-    pair: document_pair.ChangeRuleInput, old: _Role, new: _Role, older: Collection[names.ServerName]
+    rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role, older: Collection[names.ServerName]
 ) -> Iterator[_Obstacle]:
     """Check that a role still finds its data after the role or its site has been renamed."""
     if (old.name, old.site) == (new.name, new.site):
         return
-    for path in _paths_changed_by_rename(pair, old, new):
+    for path in _paths_changed_by_rename(rule_input, old, new):
         forbids = _declares_data_at(old, path)
         message = f"{new.name} would no longer find {'its files' if forbids else 'what it wrote earlier'}, because the path {path} depends on a name that changes"
         steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
@@ -435,9 +448,16 @@ def _check_renamed(
             "D15", f"path of {old.name}", message, steps, forbids=forbids, concerns=_servers([old])
         )
     if new.name not in {old.name, new.identity}:
-        users = (one for server in older for one in pair.new.by_server.get(server, ()) if new.lease)
+        users = (one for server in older for one in rule_input.new.by_server.get(server, ()) if new.lease)
         servers = _servers(
-            [new, *(one for one in users if _set_of(new) in active_references.referenced_sets(pair.new, one))]
+            [
+                new,
+                *(
+                    one
+                    for one in users
+                    if _set_of(new) in active_references.referenced_sets(rule_input.new, one)
+                ),
+            ]
         )
         if outdated := wording.listing(sorted(servers.intersection(older))):
             message = f"{old.name} would be renamed to {new.name}, but the older version on {outdated} cannot follow a renamed role"
@@ -454,7 +474,9 @@ def _declares_data_at(placed: _Role, path: str) -> bool:
     return is_in_state or path in _PATH.findall(str(placed.params.get("directory", "")))
 
 
-def _paths_changed_by_rename(pair: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> Iterator[str]:
+def _paths_changed_by_rename(
+    rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role
+) -> Iterator[str]:
     """Yield the paths in the old parameters that become other paths through the rename."""
     changing = [
         word
@@ -466,7 +488,7 @@ def _paths_changed_by_rename(pair: document_pair.ChangeRuleInput, old: _Role, ne
         if path in after and any(word in path for word in changing):
             yield path
         if path not in after and not after.isdisjoint(
-            identities.renamed_variants(path, old, new, pair.renamed)
+            identities.renamed_variants(path, old, new, rule_input.renamed)
         ):
             yield path
 

@@ -244,7 +244,7 @@ def _obstacles(
     new_places = topology.site_by_server(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
         old_places = topology.site_by_server(expanded.document)
-        pair = document_pair.ChangeRuleInput(
+        rule_input = document_pair.ChangeRuleInput(
             old=expanded,
             new=inputs.target,
             old_places=old_places,
@@ -259,9 +259,9 @@ def _obstacles(
             away=inputs.absent,
             stepping=inputs.stepping,
         )
-        of_data = data_sets.data_loss_obstacles(pair, live.instances if index == 0 else None, unguarded)
+        of_data = data_sets.data_loss_obstacles(rule_input, live.instances if index == 0 else None, unguarded)
         for obstacle in (
-            *change_rules.obstacles(pair),
+            *change_rules.obstacles(rule_input),
             *of_data,
             *returning_data.stale_data_obstacles(live.pasts, inputs.target),
         ):

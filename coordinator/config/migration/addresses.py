@@ -21,13 +21,13 @@ _Servers = Mapping[names.ServerName, model.Server]
 _Former = Mapping[str, tuple[str, ...]]
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the migration step that changes the addresses of the next batch of servers. Each old address stays in
     the server's `former` field as long as any server's document uses that address.
     """
-    active = turn.active.document.servers
+    active = plan_input.active.document.servers
     old, changing = _old_addresses(active, draft.servers)
-    postponed = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), turn)
+    postponed = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), plan_input)
     private = networks.private_servers(draft)
     owners = {
         (private.get(name), address): name
@@ -48,7 +48,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         former_addresses = (
             _group_by_interface(free)
             if changing
-            else _group_by_interface(_addresses_in_use(turn, name, free))
+            else _group_by_interface(_addresses_in_use(plan_input, name, free))
         )
         if former_addresses:
             server = msgspec.structs.replace(
@@ -67,9 +67,9 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     ):  # the migration is in progress
         moved = [name for name, old_addresses in old.items() if old_addresses]
         gates += (
-            kinds.all_ready_preconditions(turn.observed)
+            kinds.all_ready_preconditions(plan_input.observed)
             if changing
-            else kinds.all_settled_preconditions(turn.observed.restrict_to(moved))
+            else kinds.all_settled_preconditions(plan_input.observed.restrict_to(moved))
         )
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
@@ -110,7 +110,7 @@ def _old_addresses_and_usage(
 
 
 def _next_batch(
-    changing: Sequence[names.ServerName], total: int, turn: kinds.PlanInput
+    changing: Sequence[names.ServerName], total: int, plan_input: kinds.PlanInput
 ) -> frozenset[names.ServerName]:
     """Choose the servers whose address changes in the next step. The batch is spread over as many sites as
     possible.
@@ -118,7 +118,7 @@ def _next_batch(
     The batch size is a fraction of `total`, which includes the servers that have already changed. The number of
     steps therefore does not grow with the size of the system.
     """
-    mics = {placed.server for placed in turn.active.by_type.get(core_params.MIC, ())}
+    mics = {placed.server for placed in plan_input.active.by_type.get(core_params.MIC, ())}
     waiting = sorted(name for name in changing if name in mics)[
         1:
     ]  # the others keep a majority while one restarts
@@ -126,7 +126,7 @@ def _next_batch(
     size = max(A_FEW, math.ceil(total / PARTS))
     if len(changing) <= size:
         return frozenset(changing)
-    sites, seen = topology.site_by_server(turn.active.document), dict[names.SiteName | None, int]()
+    sites, seen = topology.site_by_server(plan_input.active.document), dict[names.SiteName | None, int]()
     ranked = []
     for name in changing:
         site = sites.get(name)
@@ -156,18 +156,20 @@ def _released_addresses(active: model.Server, goal: model.Server, before: str) -
 
 
 def _addresses_in_use(
-    turn: kinds.PlanInput, name: names.ServerName, old: Iterable[tuple[str, str]]
+    plan_input: kinds.PlanInput, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
     """Yield the old addresses of the server `name` that other servers may still connect to. For example, another
     server may still have an older document. `old` and the result consist of `(interface, address)` pairs.
     """
     known = {
         address
-        for live in turn.observed.restrict_to([name]).live
+        for live in plan_input.observed.restrict_to([name]).live
         if name in live.document.servers
-        for address in _contact_addresses(live.document.servers[name], turn.active.document.servers[name])
+        for address in _contact_addresses(
+            live.document.servers[name], plan_input.active.document.servers[name]
+        )
     }
-    known.update(_store_member_address(turn.observed, name))
+    known.update(_store_member_address(plan_input.observed, name))
     return (item for item in old if item[1] in known)
 
 

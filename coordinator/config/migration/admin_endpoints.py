@@ -36,14 +36,14 @@ def reached_fact_key(place: tuple[str, int]) -> str:
     return f"ways_in.{place[0]}:{place[1]}"
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of moving the admin API. A working admin endpoint is kept until an administrator has
     used another endpoint. A web server also keeps listening on its former address for as long as clients may still
     be using that address.
     """
-    proposal = _keep_endpoint(turn, draft)
-    url = turn.observed.facts.get(FOLLOWED)
-    if url is None or not _drops_former_address(turn, proposal.document):
+    proposal = _keep_endpoint(plan_input, draft)
+    url = plan_input.observed.facts.get(FOLLOWED)
+    if url is None or not _drops_former_address(plan_input, proposal.document):
         return proposal
     gate = kinds.Precondition(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
     return msgspec.structs.replace(proposal, gates=(*proposal.gates, gate))
@@ -56,17 +56,17 @@ def waits_for_clients(gates: Iterable[kinds.Precondition]) -> bool:
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
 
-def _drops_former_address(turn: kinds.PlanInput, draft: model.Document) -> bool:
+def _drops_former_address(plan_input: kinds.PlanInput, draft: model.Document) -> bool:
     before, after = (
         admin_access.listen_addresses(admin_access.endpoints(expanded))
-        for expanded in (turn.active, expansion.expand(draft))
+        for expanded in (plan_input.active, expansion.expand(draft))
     )
     return not before <= after
 
 
-def _keep_endpoint(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
-    old = admin_access.endpoints(turn.active)
-    if not old or old == admin_access.endpoints(turn.goal):
+def _keep_endpoint(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+    old = admin_access.endpoints(plan_input.active)
+    if not old or old == admin_access.endpoints(plan_input.goal):
         return kinds.Proposal(draft)
     after = expansion.expand(draft)
     new = admin_access.endpoints(after)
@@ -76,28 +76,30 @@ def _keep_endpoint(turn: kinds.PlanInput, draft: model.Document) -> kinds.Propos
         return kinds.Proposal(draft)
     if staying:
         return _remove_endpoints(
-            turn, draft, staying, tuple(endpoint for endpoint in old if endpoint not in staying)
+            plan_input, draft, staying, tuple(endpoint for endpoint in old if endpoint not in staying)
         )
-    return _add_endpoint(turn, after, admin_access.prefer_connected(old, turn.observed.absent), new)
+    return _add_endpoint(
+        plan_input, after, admin_access.prefer_connected(old, plan_input.observed.absent), new
+    )
 
 
 def _remove_endpoints(
-    turn: kinds.PlanInput, draft: model.Document, staying: AdminEndpoints, going: AdminEndpoints
+    plan_input: kinds.PlanInput, draft: model.Document, staying: AdminEndpoints, going: AdminEndpoints
 ) -> kinds.Proposal:
     """Propose the step that removes the admin endpoints in `going`. The step waits until an administrator has
     used one of the endpoints in `staying`.
     """
     notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
-    reachable = (endpoint for endpoint in staying if endpoint.server not in turn.observed.absent)
+    reachable = (endpoint for endpoint in staying if endpoint.server not in plan_input.observed.absent)
     if any(
-        turn.observed.facts.get(reached_fact_key(endpoint.address_and_port)) == ANSWERED
+        plan_input.observed.facts.get(reached_fact_key(endpoint.address_and_port)) == ANSWERED
         for endpoint in reachable
     ):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)
     gate = kinds.Precondition(
         f"an administrator has connected to {' or '.join(urls)}",
-        tuple(sorted({endpoint.server for endpoint in staying} & turn.observed.absent)),
+        tuple(sorted({endpoint.server for endpoint in staying} & plan_input.observed.absent)),
         f"tiercast status --server {urls[0]}",
         urls,
     )
@@ -105,17 +107,17 @@ def _remove_endpoints(
 
 
 def _add_endpoint(
-    turn: kinds.PlanInput, after: expansion.Expanded, old: AdminEndpoints, new: AdminEndpoints
+    plan_input: kinds.PlanInput, after: expansion.Expanded, old: AdminEndpoints, new: AdminEndpoints
 ) -> kinds.Proposal:
     """Propose a migration step that keeps the old admin endpoints and adds a new endpoint at one of the new
     addresses.
     """
     draft = after.document
-    target = admin_access.prefer_connected(new, turn.observed.absent)[0]
+    target = admin_access.prefer_connected(new, plan_input.observed.absent)[0]
     sites, wanted = topology.site_by_server(draft), draft.roles[target.role]
     next_draft = draft
     for endpoint in old:
-        next_draft = _restore_web_role(turn, next_draft, after, turn.active.roles[endpoint.role])
+        next_draft = _restore_web_role(plan_input, next_draft, after, plan_input.active.roles[endpoint.role])
     added_name = target.role
     if any(endpoint.role == target.role for endpoint in old):
         added_name = edits.unused_role_name(next_draft, target.role)
@@ -128,15 +130,15 @@ def _add_endpoint(
 
 
 def _restore_web_role(
-    turn: kinds.PlanInput, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
+    plan_input: kinds.PlanInput, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
     """Put the web role `old` back into the draft of the next migration step, with its current settings. The
     restored role always serves the admin API. `after` is the expanded draft before this edit.
     """
     assert old.server is not None
     assert old.site is not None
-    active = turn.active.document
-    site = topology.site_by_server(draft).get(old.server, turn.renamed.get(old.site, old.site))
+    active = plan_input.active.document
+    site = topology.site_by_server(draft).get(old.server, plan_input.renamed.get(old.site, old.site))
     role = active.roles[old.name]
     if role.like and draft.templates.get(role.like) != active.templates.get(role.like):
         role = msgspec.structs.replace(role, type=core_params.WS, like=None, params=old.params)

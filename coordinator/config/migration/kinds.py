@@ -163,7 +163,7 @@ class Proposal(msgspec.Struct, frozen=True):
 class Kind(Protocol):
     """A kind of change that needs a migration, such as an address change."""
 
-    def __call__(self, turn: PlanInput, draft: model.Document) -> Proposal: ...
+    def __call__(self, plan_input: PlanInput, draft: model.Document) -> Proposal: ...
 
 
 def all_settled_preconditions(observed: ObservedState) -> tuple[Precondition, ...]:

@@ -26,41 +26,43 @@ MASTERS = frozenset({"master", "master_communication"})
 Places = Mapping[names.ServerName, str]
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of moving the coordinator. The coordinator stays on its old servers until the store's
     new members have all data.
     """
-    old, new = member_addresses(turn.active), member_addresses(turn.goal)
+    old, new = member_addresses(plan_input.active), member_addresses(plan_input.goal)
     if (
         old
         and new
-        and _store_has_members(turn.observed, new)
+        and _store_has_members(plan_input.observed, new)
         and not new.keys() <= topology.site_by_server(draft).keys()
     ):
-        return kinds.Proposal(_keep_coordinator(turn, draft))  # a server of mic changes its site first
-    if not old or not new or _store_has_members(turn.observed, new):
+        return kinds.Proposal(_keep_coordinator(plan_input, draft))  # a server of mic changes its site first
+    if not old or not new or _store_has_members(plan_input.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
         return kinds.Proposal(
             draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ()
         )
     moved = {name for name in old.keys() & new.keys() if old[name] != new[name]}
     if moved:  # the new addresses come first, beside the old ones
-        return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(turn, draft))
+        return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(plan_input, draft))
     listed = ", ".join(sorted(new))
-    after = {**turn.observed.facts, FACT: format_members(new)}
+    after = {**plan_input.observed.facts, FACT: format_members(new)}
     action = kinds.NonDocumentStep(
         ACTION, f"the store is copied to {listed}", {"members": dict(new)}, {"members": frozenset(new), "facts": after}
     )  # fmt: skip
-    interim_document = _keep_coordinator(turn, draft)
+    interim_document = _keep_coordinator(plan_input, draft)
     gates = (
-        _members_connected_condition(turn, new) if interim_document == turn.active.document else ()
+        _members_connected_condition(plan_input, new)
+        if interim_document == plan_input.active.document
+        else ()
     )  # a document before the copy waits for no member
     return kinds.Proposal(interim_document, gates, actions=(action,))
 
 
-def _members_connected_condition(turn: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
+def _members_connected_condition(plan_input: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
-    away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
+    away = new.keys() & plan_input.observed.absent - (plan_input.observed.members or frozenset())
     return (
         (kinds.Precondition("each new member of the store is connected", tuple(sorted(away))),)
         if away
@@ -94,11 +96,11 @@ def _store_has_members(observed: kinds.ObservedState, wanted: Places) -> bool:
     return fact == format_members(wanted)
 
 
-def _keep_coordinator(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
+def _keep_coordinator(plan_input: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Keep the coordinator on its current servers, and return the updated draft of the next migration step. If the
     goal document has another master site, the current master site and its `dc` and `ws` roles are kept too.
     """
-    active, goal = turn.active, turn.goal
+    active, goal = plan_input.active, plan_input.goal
     sites, before = topology.site_by_server(draft), topology.site_by_server(active.document)
     renamed = document_pair.renamed_sites(active, goal, before, topology.site_by_server(goal.document))
     together = {core_params.MIC}

@@ -10,19 +10,19 @@ INDENT = "    "
 
 
 def render_migration(
-    way: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDED
+    migration_plan: steps.MigrationPlan, *, full: bool, room: int = rendering.UNBOUNDED
 ) -> rendering.Rendered:
     """Format a migration as text: each step with its preconditions and changes, and then how the migration can be
     undone.
     """
-    lines, left_out = [f"in {count(len(way.steps))}:"], 0
-    for number, step in enumerate(way.steps, 1):
-        rendered = render_step_changes(step, full=full, room=room // len(way.steps))
+    lines, left_out = [f"in {count(len(migration_plan.steps))}:"], 0
+    for number, step in enumerate(migration_plan.steps, 1):
+        rendered = render_step_changes(step, full=full, room=room // len(migration_plan.steps))
         left_out += rendered.left_out
         lines.append(f"step {number}: {text(step)}")
         lines += [f"{INDENT}waits until {wait}" for wait in precondition_texts(step)]
         lines += [textwrap.indent(rendered.text, INDENT)] if rendered.text else []
-    return rendering.Rendered("\n".join((*lines, undo_text(way))), left_out)
+    return rendering.Rendered("\n".join((*lines, undo_text(migration_plan))), left_out)
 
 
 def text(step: steps.Step) -> str:
@@ -53,12 +53,12 @@ def render_step_changes(step: steps.Step, *, full: bool, room: int) -> rendering
     return rendering.render_plan_with_omissions(step.plan, full=full, room=room)
 
 
-def undo_text(way: steps.MigrationPlan) -> str:
+def undo_text(migration_plan: steps.MigrationPlan) -> str:
     """Describe how to undo the migration, or name the first step that cannot be undone."""
-    last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
+    last = next((number for number, step in enumerate(migration_plan.steps, 1) if step.final), 0)
     if last:
-        return f"step {last} cannot be undone: {way.steps[last - 1].final}"
-    return f"to undo this, run `tiercast rollout abort` before step {len(way.steps)}, or `tiercast rollback` after it"
+        return f"step {last} cannot be undone: {migration_plan.steps[last - 1].final}"
+    return f"to undo this, run `tiercast rollout abort` before step {len(migration_plan.steps)}, or `tiercast rollback` after it"
 
 
 def count(number: int) -> str:

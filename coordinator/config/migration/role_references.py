@@ -16,24 +16,27 @@ from coordinator.config import expansion, model, references, topology
 from coordinator.config.migration import kinds
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Adjust the next migration step for servers that temporarily belong to no site.
 
     - If a reference does not resolve in the step's draft, the reference is replaced with a fixed value.
     - If `standby_on` names a server without a site, `standby_on` is removed.
     """
-    has_references = any(map(operator.attrgetter("references"), turn.goal.roles.values()))
-    if not (has_references or expansion.has_parameter(turn.goal, "standby_on")):
+    has_references = any(map(operator.attrgetter("references"), plan_input.goal.roles.values()))
+    if not (has_references or expansion.has_parameter(plan_input.goal, "standby_on")):
         return kinds.Proposal(draft)
-    draft = model.normalise(draft, turn.active.document)
-    expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.site_by_server(draft)
+    draft = model.normalise(draft, plan_input.active.document)
+    expanded, sites = (
+        expansion.expand(draft, earlier=plan_input.active.document),
+        topology.site_by_server(draft),
+    )
     roles: dict[names.RoleName, model.Role] = {}
     for placed in expansion.unresolved_programs(draft):
         unresolved = references.in_params(placed.params) - placed.references.keys()
         known = {
             reference: value
             for reference in sorted(unresolved)
-            if (value := _resolve_reference(turn, placed, reference))
+            if (value := _resolve_reference(plan_input, placed, reference))
         }
         if known:
             filled = references.fill(placed.params, known)
@@ -131,13 +134,13 @@ def _unresolved_references(document: model.Document) -> set[tuple[names.RoleName
     }
 
 
-def _resolve_reference(turn: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:
+def _resolve_reference(plan_input: kinds.PlanInput, placed: expansion.PlacedRole, reference: str) -> str:
     """Return the address or port that a reference such as `address:redis1` resolves to in the active document. If
     the reference does not resolve there, use the migration's goal document.
     """
     values = (
         expansion.resolve_reference(expanded.roles, placed.name, reference, expanded.document)
-        for expanded in (turn.active, turn.goal)
+        for expanded in (plan_input.active, plan_input.goal)
     )
     return next((value for value in values if value), "")
 

@@ -12,22 +12,25 @@ from coordinator.config import core_params, document_pair, expansion, model, top
 from coordinator.config.migration import edits, kinds
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each server that changes its site. One step removes the server from its old site,
     and a later step places the server on the new site.
     """
-    before, after = topology.site_by_server(turn.active.document), topology.site_by_server(turn.goal.document)
+    before, after = (
+        topology.site_by_server(plan_input.active.document),
+        topology.site_by_server(plan_input.goal.document),
+    )
     older_placements = [
-        (live.servers, topology.site_by_server(live.document)) for live in turn.observed.live[1:]
+        (live.servers, topology.site_by_server(live.document)) for live in plan_input.observed.live[1:]
     ]
     notes, awaited, places_a_server = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}
     for server, site in sorted(after.items()):
         old = before.get(server)
-        if old is not None and turn.renamed.get(old, old) != site:
-            draft = edits.unplace_keeping_roles(draft, server, turn.active)
+        if old is not None and plan_input.renamed.get(old, old) != site:
+            draft = edits.unplace_keeping_roles(draft, server, plan_input.active)
             leaves[server] = f"{server} leaves {old} and stops its roles"
-        elif old is None and server in turn.active.document.servers:
+        elif old is None and server in plan_input.active.document.servers:
             places_a_server = True
             notes.append(f"{server} is placed on {site}")
             awaited |= {
@@ -38,7 +41,9 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     gate = kinds.Precondition(
         "every server that changes its site has stopped its roles", tuple(sorted(awaited))
     )
-    draft = _drop_sites_without_relay(turn, _keep_current_relays(turn, draft)) if leaves else draft
+    draft = (
+        _drop_sites_without_relay(plan_input, _keep_current_relays(plan_input, draft)) if leaves else draft
+    )
     return kinds.Proposal(draft, (gate,) if places_a_server else (), notes=tuple(notes), leaves=leaves)
 
 
@@ -46,26 +51,26 @@ def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
     return document_pair.sites_with_ic(expansion.expand(draft))
 
 
-def _keep_current_relays(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
+def _keep_current_relays(plan_input: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Keep a site's current relays in the next migration step if the site would otherwise have no relay. Return the
     updated draft of that step.
     """
     sites_with_relay = _sites_with_relay(draft)
-    for placed in topology.roles_of_type(turn.active, core_params.IC):
+    for placed in topology.roles_of_type(plan_input.active, core_params.IC):
         assert placed.server is not None
         assert placed.site is not None
-        site = turn.renamed.get(placed.site, placed.site)
+        site = plan_input.renamed.get(placed.site, placed.site)
         if site not in sites_with_relay and placed.server in draft.structure.get(site, {}):
-            draft = edits.place_role(draft, placed.name, (site, placed.server), turn.active.document)
+            draft = edits.place_role(draft, placed.name, (site, placed.server), plan_input.active.document)
     return draft
 
 
-def _drop_sites_without_relay(turn: kinds.PlanInput, draft: model.Document) -> model.Document:
+def _drop_sites_without_relay(plan_input: kinds.PlanInput, draft: model.Document) -> model.Document:
     """Leave a new site out of the next migration step if the site has no relay yet. A later step adds the site."""
-    existing_sites = turn.active.document.sites.keys() | set(turn.renamed.values())
+    existing_sites = plan_input.active.document.sites.keys() | set(plan_input.renamed.values())
     for site in sorted(draft.sites.keys() - existing_sites - _sites_with_relay(draft)):
         for server in draft.structure.get(site, {}):
-            draft = edits.unplace_keeping_roles(draft, server, turn.active)
+            draft = edits.unplace_keeping_roles(draft, server, plan_input.active)
         sites = {name: entry for name, entry in draft.sites.items() if name != site}
         structure = {name: entry for name, entry in draft.structure.items() if name != site}
         draft = msgspec.structs.replace(draft, sites=sites, structure=structure)

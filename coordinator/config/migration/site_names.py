@@ -9,22 +9,22 @@ from coordinator.config import expansion, identities, model
 from coordinator.config.migration import kinds
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Propose the next step of renaming a site. The old name stays in the site's `former` field as long as one
     of the site's servers has a document that uses that name.
     """
-    active = turn.active.document
+    active = plan_input.active.document
     sites, notes, awaited, in_progress = dict(draft.sites), [], set[names.ServerName](), False
     for name, goal in draft.sites.items():
-        old = [old_name for old_name, new_name in sorted(turn.renamed.items()) if new_name == name]
+        old = [old_name for old_name, new_name in sorted(plan_input.renamed.items()) if new_name == name]
         before = active.sites[name].former if name in active.sites else ()
         old_names = [former for former in dict.fromkeys((*old, *before)) if former not in goal.former]
-        names_in_use = tuple(former for former in old_names if _is_in_use(turn.observed, former))
+        names_in_use = tuple(former for former in old_names if _is_in_use(plan_input.observed, former))
         if any(former in before for former in old_names):
             in_progress = True
             awaited.update(
                 active.structure.get(name, ()),
-                *(_servers_using_site_name(turn.observed, one) for one in old_names),
+                *(_servers_using_site_name(plan_input.observed, one) for one in old_names),
             )
         if names_in_use:
             sites[name] = msgspec.structs.replace(goal, former=(*goal.former, *names_in_use))
@@ -33,7 +33,7 @@ def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
             notes.append(f"the former name {', '.join(old_names)} is removed")
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
-    behind = awaited & (turn.observed.outdated_servers | turn.observed.unready.keys())
+    behind = awaited & (plan_input.observed.outdated_servers | plan_input.observed.unready.keys())
     gate = kinds.Precondition(
         "every server of the renamed site has applied the previous step", tuple(sorted(behind))
     )

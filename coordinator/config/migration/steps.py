@@ -146,18 +146,18 @@ def _reduce(
 
 
 def permanent_obstacles(
-    way: MigrationPlan, refusals: tuple[transition.Refusal, ...]
+    migration_plan: MigrationPlan, refusals: tuple[transition.Refusal, ...]
 ) -> tuple[transition.Refusal, ...]:
     """Return the reasons why a change is impossible even as a migration.
 
-    `refusals` are the rules that the change would violate if it were made in a single step, and `way` is the
+    `refusals` are the rules that the change would violate if it were made in a single step, and `migration_plan` is the
     planned migration. The result starts with the violations that a migration cannot resolve, followed by the
     problems that were found while planning.
     """
-    rules, (solved,) = {refusal.rule for refusal in way.refusals}, change_rules.IN_STEPS
+    rules, (solved,) = {refusal.rule for refusal in migration_plan.refusals}, change_rules.IN_STEPS
     unsolved = [one for one in refusals if one.rule in rules and solved not in one.steps]
     known = {refusal.rule for refusal in unsolved}
-    return (*unsolved, *(refusal for refusal in way.refusals if refusal.rule not in known))
+    return (*unsolved, *(refusal for refusal in migration_plan.refusals if refusal.rule not in known))
 
 
 def _restore_omitted_parts(step: Step, left_out: reduction.OmittedParts, goal: model.Document) -> Step:
@@ -284,10 +284,10 @@ def _compute_next_step(
     """
     places = (topology.site_by_server(pair.active.document), topology.site_by_server(pair.goal.document))
     renamed = document_pair.renamed_sites(pair.active, pair.goal, *places)
-    turn = kinds.PlanInput(pair.active, pair.goal, observed, renamed)
+    plan_input = kinds.PlanInput(pair.active, pair.goal, observed, renamed)
     draft, proposals = pair.goal.document, []
     for propose in table.values():
-        proposals.append(propose(turn, draft))
+        proposals.append(propose(plan_input, draft))
         draft = proposals[-1].document
     gates = tuple(dict.fromkeys(gate for proposal in proposals for gate in proposal.gates))
     unmet = tuple(gate for gate in gates if not gate.is_met)

@@ -10,24 +10,24 @@ from coordinator.config import model, taken_addresses
 from coordinator.config.migration import edits, kinds
 
 
-def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
     """Postpone changing or adding a server until the previous owner of its new address has released that address."""
-    active = turn.active.document
+    active = plan_input.active.document
     waiting = taken_addresses.takeover_dependencies(active, draft)
     postponed = waiting.keys() - taken_addresses.cyclic_waiters(waiting)
     stay = {name: active.servers[name] for name in postponed if name in active.servers}
     known = {
         name: holder
-        for live in turn.observed.live[1:]
+        for live in plan_input.observed.live[1:]
         for name, holder in taken_addresses.takeover_dependencies(live.document, draft).items()
         if draft.servers[name] != active.servers.get(name)
     }
     holders = [holder for name, holder in known.items() if name not in waiting]
-    gates = kinds.all_settled_preconditions(turn.observed.restrict_to(holders)) if holders else ()
+    gates = kinds.all_settled_preconditions(plan_input.observed.restrict_to(holders)) if holders else ()
     if stay:
         draft = msgspec.structs.replace(draft, servers={**draft.servers, **stay})
     for name in sorted(postponed - stay.keys()):
-        draft = edits.unplace_keeping_roles(draft, name, turn.active)
+        draft = edits.unplace_keeping_roles(draft, name, plan_input.active)
         servers = {key: server for key, server in draft.servers.items() if key != name}
         draft = msgspec.structs.replace(draft, servers=servers)
     return kinds.Proposal(draft, gates)

@@ -61,17 +61,17 @@ class Obstacle(msgspec.Struct, frozen=True):
     """The only servers for which it matters whether they still have the older document, or None for all servers."""
 
 
-def obstacles(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+def obstacles(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     """Check a change against the change rules, and yield every violation and warning in the order of the rules."""
     for rule in _CHECKS:
-        yield from rule(between)
+        yield from rule(rule_input)
 
 
-def _mic_servers(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    if document_pair.has_master_moved(between):
+def _mic_servers(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    if document_pair.has_master_moved(rule_input):
         return
-    old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
-    if old == new or not old or (between.members is not None and new == tuple(sorted(between.members))):
+    old, new = document_pair.servers_of_mic(rule_input.old), document_pair.servers_of_mic(rule_input.new)
+    if old == new or not old or (rule_input.members is not None and new == tuple(sorted(rule_input.members))):
         return
     yield Obstacle(
         "D1",
@@ -81,12 +81,12 @@ def _mic_servers(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     )
 
 
-def _mic_without_store(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+def _mic_without_store(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     """Reject a change if the coordinator's new servers would not include a majority of the store's members. Without
     that majority, no coordinator could become the leader, and the coordinator could not be moved again.
     """
-    old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
-    members = between.members
+    old, new = document_pair.servers_of_mic(rule_input.old), document_pair.servers_of_mic(rule_input.new)
+    members = rule_input.members
     if members is None or old == new or not old or 2 * len(members.intersection(new)) > len(members):
         return
     yield Obstacle(
@@ -98,12 +98,12 @@ def _mic_without_store(between: document_pair.ChangeRuleInput) -> Iterator[Obsta
     )
 
 
-def _mic_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    if not document_pair.has_master_moved(between):
+def _mic_site(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    if not document_pair.has_master_moved(rule_input):
         return
-    if between.stepping and between.members == frozenset(document_pair.servers_of_mic(between.new)):
+    if rule_input.stepping and rule_input.members == frozenset(document_pair.servers_of_mic(rule_input.new)):
         return  # the store moves too, and an offline server finds the coordinator through other servers (D9)
-    old, new = document_pair.master_site(between.old), document_pair.master_site(between.new)
+    old, new = document_pair.master_site(rule_input.old), document_pair.master_site(rule_input.new)
     yield Obstacle(
         "D2",
         "mic",
@@ -113,7 +113,7 @@ def _mic_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
 
 
 def _check_address_exchange(
-    between: document_pair.ChangeRuleInput, servers: Sequence[names.ServerName]
+    rule_input: document_pair.ChangeRuleInput, servers: Sequence[names.ServerName]
 ) -> Iterator[Obstacle]:
     if servers:
         yield Obstacle(
@@ -121,24 +121,24 @@ def _check_address_exchange(
             ", ".join(servers),
             f"{', '.join(servers)} would exchange their addresses, so each would have to wait for another to release its address",
             (f"give {servers[0]} an unused address, and apply", "then apply this document"),
-            concerns=_possible_client_servers(between, *servers),
+            concerns=_possible_client_servers(rule_input, *servers),
         )
 
 
 def _possible_client_servers(
-    between: document_pair.ChangeRuleInput, *servers: names.ServerName
+    rule_input: document_pair.ChangeRuleInput, *servers: names.ServerName
 ) -> frozenset[names.ServerName] | None:
-    return networks.possible_client_servers(between.old.document, servers)
+    return networks.possible_client_servers(rule_input.old.document, servers)
 
 
-def _addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+def _addresses(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     exchanged = taken_addresses.cyclic_waiters(
-        taken_addresses.takeover_dependencies(between.old.document, between.new.document)
+        taken_addresses.takeover_dependencies(rule_input.old.document, rule_input.new.document)
     )
-    yield from _check_address_exchange(between, sorted(exchanged))
-    changed = model.changed_names(between.old.document.servers, between.new.document.servers)
-    for name in sorted((changed & between.old_places.keys() & between.new_places.keys()) - exchanged):
-        old, new = between.old.document.servers[name], between.new.document.servers[name]
+    yield from _check_address_exchange(rule_input, sorted(exchanged))
+    changed = model.changed_names(rule_input.old.document.servers, rule_input.new.document.servers)
+    for name in sorted((changed & rule_input.old_places.keys() & rule_input.new_places.keys()) - exchanged):
+        old, new = rule_input.old.document.servers[name], rule_input.new.document.servers[name]
         if old.interfaces == new.interfaces and old.control == new.control:
             continue
         moved = {
@@ -151,14 +151,14 @@ def _addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
             moved.setdefault(expansion.control_interface(new), control)
         still_served = (
             {address for addresses in new.former.values() for address in addresses}
-            if between.stepping
+            if rule_input.stepping
             else ()
         )
         for alias, (before, after) in sorted(moved.items()):
             if before in still_served or model.AUTO in {before, after}:  # no server connects to `auto`
                 continue
             yield msgspec.structs.replace(
-                _address(name, alias, before, after), concerns=_possible_client_servers(between, name)
+                _address(name, alias, before, after), concerns=_possible_client_servers(rule_input, name)
             )
 
 
@@ -171,8 +171,8 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
     )
 
 
-def _old_addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for left in old_addresses.find_stale(between.old, between.new):
+def _old_addresses(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for left in old_addresses.find_stale(rule_input.old, rule_input.new):
         reference = "{address}" if left.role == left.moved else f"{{address:{left.moved}}}"
         yield Obstacle(
             "D3",
@@ -183,11 +183,11 @@ def _old_addresses(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]
         )
 
 
-def _stateful_moves(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for old, new in document_pair.moved_roles(between):
-        if old.type == core_params.MIC or not document_pair.is_stateful(between, old):
+def _stateful_moves(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for old, new in document_pair.moved_roles(rule_input):
+        if old.type == core_params.MIC or not document_pair.is_stateful(rule_input, old):
             continue
-        if document_pair.is_replaced_in_place(between, new) or document_pair.moves_to_standby(old, new):
+        if document_pair.is_replaced_in_place(rule_input, new) or document_pair.moves_to_standby(old, new):
             continue
         message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
         if old.type in core_params.MIRRORS or "standby" in new.params:
@@ -204,21 +204,21 @@ def _stateful_moves(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle
         yield Obstacle("D4", old.name, message, steps)
 
 
-def _site_names(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for old, new in sorted(between.renamed.items()):
-        if old in between.new.document.sites[new].former:
+def _site_names(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for old, new in sorted(rule_input.renamed.items()):
+        if old in rule_input.new.document.sites[new].former:
             continue
         yield Obstacle(
             "D5",
             old,
             f"the site {old!r} would be renamed to {new!r}, but offline servers know only the old name",
             IN_STEPS,
-            concerns=frozenset(between.old.document.structure.get(old, ())),
+            concerns=frozenset(rule_input.old.document.structure.get(old, ())),
         )
 
 
-def _ids(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    old_roles, new_roles = between.old.document.roles, between.new.document.roles
+def _ids(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    old_roles, new_roles = rule_input.old.document.roles, rule_input.new.document.roles
     for name in sorted(model.replaced_names(old_roles, new_roles) & old_roles.keys() & new_roles.keys()):
         before, after = old_roles[name].id, new_roles[name].id
         if before in {None, after}:
@@ -234,9 +234,9 @@ def _ids(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         )
 
 
-def _entities(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for name, entities in sorted(between.attached.items()):
-        old, new = between.old.roles.get(name), between.new.roles.get(name)
+def _entities(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for name, entities in sorted(rule_input.attached.items()):
+        old, new = rule_input.old.roles.get(name), rule_input.new.roles.get(name)
         if not entities or old is None or not old.running:
             continue
         if new is not None and new.running and new.server == old.server:
@@ -253,10 +253,10 @@ def _entities(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         )
 
 
-def _inhabited_domains(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for domain in sorted(between.old.document.domains.keys() - between.new.document.domains.keys()):
-        contents = between.inhabited.get(domain)
-        if not contents or domain == between.old.document.general.master_domain:
+def _inhabited_domains(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for domain in sorted(rule_input.old.document.domains.keys() - rule_input.new.document.domains.keys()):
+        contents = rule_input.inhabited.get(domain)
+        if not contents or domain == rule_input.old.document.general.master_domain:
             continue
         yield Obstacle(
             "D11",
@@ -271,9 +271,9 @@ def _inhabited_domains(between: document_pair.ChangeRuleInput) -> Iterator[Obsta
         )
 
 
-def _master_domain(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    old = between.old.document.general.master_domain
-    new = between.new.document.general.master_domain
+def _master_domain(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    old = rule_input.old.document.general.master_domain
+    new = rule_input.new.document.general.master_domain
     if old != new:
         yield Obstacle(
             "D8",
@@ -283,13 +283,17 @@ def _master_domain(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]
         )
 
 
-def _other_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+def _other_site(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     servers = (
-        between.old_places if between.renamed else model.changed_names(between.old_places, between.new_places)
+        rule_input.old_places
+        if rule_input.renamed
+        else model.changed_names(rule_input.old_places, rule_input.new_places)
     )
-    for name in sorted(name for name in servers if name in between.old_places and name in between.new_places):
-        old, new = between.old_places[name], between.new_places[name]
-        if between.renamed.get(old, old) == new:
+    for name in sorted(
+        name for name in servers if name in rule_input.old_places and name in rule_input.new_places
+    ):
+        old, new = rule_input.old_places[name], rule_input.new_places[name]
+        if rule_input.renamed.get(old, old) == new:
             continue
         yield Obstacle(
             "D9",
@@ -299,24 +303,24 @@ def _other_site(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         )
 
 
-def _last_ic(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    old, new = document_pair.sites_with_ic(between.old), document_pair.sites_with_ic(between.new)
-    staying = set(between.new_places.values())
+def _last_ic(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    old, new = document_pair.sites_with_ic(rule_input.old), document_pair.sites_with_ic(rule_input.new)
+    staying = set(rule_input.new_places.values())
     for site in sorted(old):
-        now = between.renamed.get(site, site)
+        now = rule_input.renamed.get(site, site)
         if now in new or now not in staying:
             continue
         yield Obstacle(
             "D9",
             site,
-            f"the last site relay of {site!r} would be removed, although the site still has {_format_list(document_pair.servers_on(between.new_places, now))}",
+            f"the last site relay of {site!r} would be removed, although the site still has {_format_list(document_pair.servers_on(rule_input.new_places, now))}",
             (f"keep a role of type ic on the site {site!r}",),
         )
 
 
-def _may_run_twice(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    for old, new in document_pair.moved_roles(between):
-        if old.server not in between.silent or document_pair.is_replaced_in_place(between, new):
+def _may_run_twice(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    for old, new in document_pair.moved_roles(rule_input):
+        if old.server not in rule_input.silent or document_pair.is_replaced_in_place(rule_input, new):
             continue
         if document_pair.moves_to_standby(old, new):
             message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may still be active on {old.server}"
@@ -337,17 +341,19 @@ def _may_run_twice(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]
             old.name,
             f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until {old.server} reconnects",
             steps,
-            forbids=document_pair.is_stateful(between, old),
+            forbids=document_pair.is_stateful(rule_input, old),
         )
 
 
-def _admin_lockout(between: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
-    lost = admin_access.find_lockout(between)
+def _admin_lockout(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
+    lost = admin_access.find_lockout(rule_input)
     if lost is not None:
-        assert between.entry is not None, (
+        assert rule_input.entry is not None, (
             "`admin_access.find_lockout` reports a lockout only if `entry` is set"
         )
-        yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not between.entry.local)
+        yield Obstacle(
+            "D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not rule_input.entry.local
+        )
 
 
 _CHECKS: tuple[Callable[[document_pair.ChangeRuleInput], Iterator[Obstacle]], ...] = (

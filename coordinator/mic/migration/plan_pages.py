@@ -14,16 +14,22 @@ from coordinator.mic.restarts import restart_status
 
 
 async def page(
-    ctx: context.RequestContext, way: steps.MigrationPlan, *, full: bool
+    ctx: context.RequestContext, migration_plan: steps.MigrationPlan, *, full: bool
 ) -> tuple[rendering.Rendered, tuple[str, ...]]:
     """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
     will need a new address. The same list also appears at the end of the text.
     """
-    stale = await outdated.describe_outdated_clients(ctx, ctx.state.document, way.steps[-1].document)
-    rendered = await plan.run_in_thread_if_large(
-        ctx.state, migration_rendering.render_migration, way, full=full, room=limits.PLAN_TEXT_BYTES
+    stale = await outdated.describe_outdated_clients(
+        ctx, ctx.state.document, migration_plan.steps[-1].document
     )
-    heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
+    rendered = await plan.run_in_thread_if_large(
+        ctx.state,
+        migration_rendering.render_migration,
+        migration_plan,
+        full=full,
+        room=limits.PLAN_TEXT_BYTES,
+    )
+    heading = f"after step {len(migration_plan.steps)}, these join tokens or CLI contexts need a new address:"
     text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text
     return msgspec.structs.replace(rendered, text=text), stale
 
@@ -31,7 +37,7 @@ async def page(
 async def with_steps(
     ctx: context.RequestContext,
     planned: base.Planned,
-    way: steps.MigrationPlan,
+    migration_plan: steps.MigrationPlan,
     *,
     full: bool,
     opens_windows: bool = False,
@@ -39,8 +45,10 @@ async def with_steps(
     """Add the steps of a migration to a plan, and return the extended plan. If the change opens all maintenance
     windows, no step will wait for a connected server that now waits for its window.
     """
-    rendered, stale = await page(ctx, way, full=full)
-    listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.to_api_steps, way, full=full)
+    rendered, stale = await page(ctx, migration_plan, full=full)
+    listed = await plan.run_in_thread_if_large(
+        ctx.state, listed_steps.to_api_steps, migration_plan, full=full
+    )
     if opens_windows:
         view = ctx.convergence
         starting = {

@@ -45,37 +45,41 @@ class Fleet(msgspec.Struct, frozen=True):
 
 
 def voter_candidates(
-    contest: standby.StandbyGroup, record: records.Record, fleet: Fleet
+    standby_group: standby.StandbyGroup, record: records.Record, fleet: Fleet
 ) -> tuple[names.ServerName, ...]:
     """Return the possible voters of a failover set: first the servers that run its instances, and then other
     servers of the same site.
     """
-    servers = dict.fromkeys(instance.server for instance in contest.instances)
-    if contest.site is not None and contest.lease_s:
-        on_site = fleet.by_site.get(contest.site, ())
+    servers = dict.fromkeys(instance.server for instance in standby_group.instances)
+    if standby_group.site is not None and standby_group.lease_s:
+        on_site = fleet.by_site.get(standby_group.site, ())
         known = [contact.server for contact in record.settings.contacts if contact.server in on_site]
         for server in (*known, *on_site):
             if len(servers) >= SERVERS:
                 break
-            if server in fleet.contacts and fleet.can_vote.get(server, True) and contest.may_vote(server):
+            if (
+                server in fleet.contacts
+                and fleet.can_vote.get(server, True)
+                and standby_group.may_vote(server)
+            ):
                 servers[server] = None
     return tuple(servers)
 
 
 def settings(
-    contest: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
+    standby_group: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> records.Settings:
-    """Return the settings that a failover set should have, given its definition in the document (`contest`). If the
-    set is being dissolved, `contest` is None or has only one instance.
+    """Return the settings that a failover set should have, given its definition in the document (`standby_group`). If the
+    set is being dissolved, `standby_group` is None or has only one instance.
     """
     record = coordinator.record
     old = record.settings
-    listed = () if contest is None else members(contest)
+    listed = () if standby_group is None else members(standby_group)
     # A server cannot see that a holder on another site stays, so it would wait for a handover for as long as its
     # own instance is a member.
     released = (
-        contest.independent
-        if contest and not record.is_voted_by_site_servers and record.holder in contest.instances
+        standby_group.independent
+        if standby_group and not record.is_voted_by_site_servers and record.holder in standby_group.instances
         else ()
     )
     lingering = (
@@ -85,37 +89,39 @@ def settings(
     )
     wanted = (*listed, *lingering)
     if len(wanted) < 2:
-        remaining = old.members if contest is None else listed
+        remaining = old.members if standby_group is None else listed
         servers = tuple(member.instance.server for member in remaining)
         alone = records.Settings(remaining, _contacts(servers, record, fleet))
         return (
-            records.Settings((), old.contacts) if _can_remove_set(contest, coordinator, fleet, now) else alone
+            records.Settings((), old.contacts)
+            if _can_remove_set(standby_group, coordinator, fleet, now)
+            else alone
         )
-    if contest is None or len(listed) < 2:
+    if standby_group is None or len(listed) < 2:
         sites = (site for site, servers in fleet.by_site.items() if wanted[0].instance.server in servers)
         site = next(sites, None) if record.is_voted_by_site_servers else None
         voters = tuple(voter for voter in old.voters if voter != records.COORDINATOR)
-        contest = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
-    return settings_for_members(contest, wanted, coordinator, fleet, now)
+        standby_group = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
+    return settings_for_members(standby_group, wanted, coordinator, fleet, now)
 
 
 def settings_for_members(
-    contest: standby.StandbyGroup,
+    standby_group: standby.StandbyGroup,
     wanted: tuple[records.Member, ...],
     participant: voting.Participant,
     fleet: Fleet,
     now: float,
 ) -> records.Settings:
-    """Return the settings of a failover set with the members `wanted`. `contest` supplies the site, the choice of
+    """Return the settings of a failover set with the members `wanted`. `standby_group` supplies the site, the choice of
     voters, and the lease of the instances whose servers do not report one.
     """
     record, seen = participant.record, participant.view(now).seen
-    lease_s = _lease_s(contest, record, seen)
+    lease_s = _lease_s(standby_group, record, seen)
     wanted = tuple(_at_running_address(member, record, seen.get(member.instance)) for member in wanted)
     instances = tuple(member.instance for member in wanted)
-    contest = msgspec.structs.replace(contest, instances=instances, lease_s=lease_s)
-    servers = voter_candidates(contest, record, fleet)
-    voters = _voters(contest, servers, participant, fleet, now)
+    standby_group = msgspec.structs.replace(standby_group, instances=instances, lease_s=lease_s)
+    servers = voter_candidates(standby_group, record, fleet)
+    voters = _voters(standby_group, servers, participant, fleet, now)
     return records.Settings(wanted, _contacts(servers, record, fleet), voters, lease_s or records.INDEFINITE)
 
 
@@ -128,35 +134,41 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
     coordinator.tick(now, intent)
 
 
-def coordinator_dependency_reason(contest: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
+def coordinator_dependency_reason(
+    standby_group: standby.StandbyGroup, record: records.Record, fleet: Fleet
+) -> str:
     """Return why a failover set depends on the coordinator, or an empty string if it does not.
 
     In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
     the site's servers vote, or if its lease never expires.
     """
-    if record.is_voted_by_site_servers or not contest.lease_s:
+    if record.is_voted_by_site_servers or not standby_group.lease_s:
         return ""
     older = sorted(
-        {instance.server for instance in contest.instances if not fleet.can_vote.get(instance.server, True)}
+        {
+            instance.server
+            for instance in standby_group.instances
+            if not fleet.can_vote.get(instance.server, True)
+        }
     )
     if older:
         return f"an older release of Tiercast runs on {wording.listing(older)}"
-    if contest.site is None:
+    if standby_group.site is None:
         return "its instances are on several sites"
     if record.holder is None or record.former_lease_s == records.INDEFINITE:
         return ""  # no instance holds a lease that could expire yet
     return "its servers have not yet reached each other"
 
 
-def members(contest: standby.StandbyGroup) -> tuple[records.Member, ...]:
+def members(standby_group: standby.StandbyGroup) -> tuple[records.Member, ...]:
     """Return the members of a failover set according to one revision."""
     result = []
-    for instance in contest.instances:
-        placed_server = contest.homes.get(instance.role, instance.server)
+    for instance in standby_group.instances:
+        placed_server = standby_group.homes.get(instance.role, instance.server)
         moves_to = (
             None if placed_server == instance.server else standby.Instance(placed_server, instance.role)
         )
-        result.append(records.Member(instance, contest.addresses[instance], moves_to))
+        result.append(records.Member(instance, standby_group.addresses[instance], moves_to))
     return tuple(result)
 
 

@@ -30,12 +30,14 @@ class Site(msgspec.Struct, frozen=True):
     revoked: Container[str] = ()
 
 
-def provisional_record(contest: standby.StandbyGroup, former: records.Record | None) -> records.Record:
+def provisional_record(standby_group: standby.StandbyGroup, former: records.Record | None) -> records.Record:
     """Return the record with which a server takes part in a set that the coordinator has not announced. The record
     names no holder, and any record that the voters have agreed on replaces it.
     """
-    settings = records.Settings(electorate.members(contest), lease_s=contest.lease_s or records.INDEFINITE)
-    return replace(former or records.Record(contest.name), settings=settings)
+    settings = records.Settings(
+        electorate.members(standby_group), lease_s=standby_group.lease_s or records.INDEFINITE
+    )
+    return replace(former or records.Record(standby_group.name), settings=settings)
 
 
 def tick(participant: voting.Participant, site: Site, intent: succession.Intent, now: float) -> None:

@@ -102,7 +102,7 @@ def applies_to_switch(change: objects.PendingChange, runs: int, wanted: int) -> 
 
 
 def conditions(
-    window: objects.RestartPolicy,
+    restart_policy: objects.RestartPolicy,
     servers: Collection[names.ServerName],
     server: names.ServerName,
     runs: int,
@@ -111,9 +111,9 @@ def conditions(
     """Return the conditions under which a server may switch from the revision `runs` to the revision `wanted`, or None
     if there are no conditions. `servers` are all servers in the document of the target's active revision.
     """
-    if window.pending is None:
-        return window.conditions_of_0_3 if wanted > runs else None
-    changes = (change for change in window.pending if applies_to_switch(change, runs, wanted))
+    if restart_policy.pending is None:
+        return restart_policy.conditions_of_0_3 if wanted > runs else None
+    changes = (change for change in restart_policy.pending if applies_to_switch(change, runs, wanted))
     return combine_conditions(change.conditions for change in changes_of_server(changes, servers, server))
 
 
@@ -217,10 +217,10 @@ def awaits_offline_replicas(owed: objects.RestartConditions) -> bool:
 
 
 def frozen_until(
-    window: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName
+    restart_policy: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName
 ) -> float:
     """Return the Unix time until which a freeze delays a restart at a site, or 0."""
-    freezes = () if owed.kind == REVERT else window.frozen
+    freezes = () if owed.kind == REVERT else restart_policy.frozen
     return max((freeze.until for freeze in freezes if not freeze.sites or site in freeze.sites), default=0.0)
 
 

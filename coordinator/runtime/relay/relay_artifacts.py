@@ -28,16 +28,16 @@ class RelayArtifacts:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.ServerState,
+        local_state: server_state.ServerState,
         content: Callable[[], mirror.Content],
         parent: Callable[[], events.Parent | None],
         body: Callable[[names.Digest], bytes | None],
     ) -> None:
         self._body = body
         self._pinned: dict[names.Digest, set[str]] = {}
-        self._context, self._local_state, self._content, self._parent = context, home, content, parent
+        self._context, self._local_state, self._content, self._parent = context, local_state, content, parent
         self.artifact_cache = artifact_services.create(
-            context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
+            context, local_state, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
         self.service = service.Service(
             self.artifact_cache,

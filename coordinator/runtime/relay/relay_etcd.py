@@ -38,13 +38,13 @@ class RelayEtcd:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.ServerState,
+        local_state: server_state.ServerState,
         content: Callable[[], mirror.Content],
         params: Callable[[], core_params.IcParams],
         uplink: Callable[[], subscriber.Subscriber],
     ) -> None:
         self._uplink = uplink
-        self._context, self._local_state, self._content, self._params = context, home, content, params
+        self._context, self._local_state, self._content, self._params = context, local_state, content, params
         self._pair: ws_certificate.CertKeyPair | None = None
         self._usage: port_usage.PortUsage | None = None
         self.problem: role.Report | None = role.Report(

@@ -26,14 +26,14 @@ class RelayKeys:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.ServerState,
+        local_state: server_state.ServerState,
         content: Callable[[], mirror.Content],
         parent: Callable[[], events.Parent | None],
         *,
         keeps_history: bool,
     ) -> None:
         """Start replicating. `parent` returns the coordinator to which the relay is connected, if any."""
-        self._context, self._local_state, self._content, self._parent = context, home, content, parent
+        self._context, self._local_state, self._content, self._parent = context, local_state, content, parent
         self._coordinators: tuple[events.Parent, ...] = ()
         self._other_relays: tuple[events.Parent, ...] = ()
         self._site = names.SiteName("")
@@ -44,12 +44,14 @@ class RelayKeys:
             store_after_s=0.0 if keeps_history else STORE_AFTER_S,
         )
         self.service = service.Service(
-            service.Source(content, self._may_receive_keys, self._current_snapshot), home.own, context.clock
+            service.Source(content, self._may_receive_keys, self._current_snapshot),
+            local_state.own,
+            context.clock,
         )
         self.follower = follower.Follower(
             self.copy,
-            home.driver_env(context),
-            home.identity.cluster,
+            local_state.driver_env(context),
+            local_state.identity.cluster,
             lambda: self.service.report(self._site),
         )
         self.copy.listeners.append(lambda: self.service.notify(self._site))

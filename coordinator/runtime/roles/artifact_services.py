@@ -46,22 +46,22 @@ class CoordinatorArtifacts:
     def __init__(
         self,
         context: role.Context,
-        home: server_state.ServerState,
+        local_state: server_state.ServerState,
         leader: Callable[[], request_context.RequestContext | None],
         moving: copies.CopyServer,
     ) -> None:
         """Create the artifact service. `leader` returns the request context if this coordinator is the leader, and
         None otherwise. `moving` is the service that sends copies of the store to new members during a store move.
         """
-        self._context, self._local_state, self._leader = context, home, leader
-        self._known = home.content
+        self._context, self._local_state, self._leader = context, local_state, leader
+        self._known = local_state.content
         self._share_at = 0.0
         self._uplink: tuple[expansion.Expanded | None, float | None] = None, None
         self._client_terms: dict[tuple[names.ServerName, names.SiteName], service.DownloadTerms] = {}
         self._terms_document: expansion.Expanded | None = None
         self.artifact_cache = artifact_services.create(
             context,
-            home,
+            local_state,
             settings.ServerDirectoryLayout(context.server_directory).artifacts,
             self._download_route,
         )

@@ -40,11 +40,16 @@ class StoreMove:
     """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
     def __init__(
-        self, home: server_state.ServerState, layout: settings.ServerDirectoryLayout, clock: effects.Clock
+        self,
+        local_state: server_state.ServerState,
+        layout: settings.ServerDirectoryLayout,
+        clock: effects.Clock,
     ) -> None:
-        self.copies = copies.CopyServer(home.identity.cluster, home.own, clock, self._copy_source)
+        self.copies = copies.CopyServer(
+            local_state.identity.cluster, local_state.own, clock, self._copy_source
+        )
         self.copies.late = self._late_join_data
-        self._local_state = home
+        self._local_state = local_state
         self._layout = layout
         self._clock = clock
         self._store: raft.RaftStore | None = None

@@ -73,11 +73,11 @@ class CertificateManager:
     def __init__(
         self,
         context: role.Context,
-        here: server_state.ServerState,
+        local_state: server_state.ServerState,
         link: mic_client.Upstream | parent_requests.PendingRequests,
     ) -> None:
         self._context = context
-        self._local_state = here
+        self._local_state = local_state
         self._link = link
         self._disk: effects.Disk = disk.DirectoryDisk(context.state_directory)
 

@@ -18,13 +18,13 @@ class ArtifactCopy:
     def __init__(
         self,
         layout: settings.ServerDirectoryLayout,
-        here: server_state.ServerState,
+        local_state: server_state.ServerState,
         sources: Sequence[download.Address],
         local: str | None,
     ) -> None:
-        own = here.content.admissions.get(here.identity.server_id)
+        own = local_state.content.admissions.get(local_state.identity.server_id)
         route = download.ArtifactSources(b"" if own is None else own.raw, sources)
-        self._uplink = download.DownloadEnv(here.own, local, lambda: route, clock.SystemClock())
+        self._uplink = download.DownloadEnv(local_state.own, local, lambda: route, clock.SystemClock())
         self._store = store.Store(layout.artifacts)
         self._missing: Sequence[tuple[str, str]] = ()
         self._progress = ""

@@ -140,24 +140,24 @@ def _read(file: pathlib.Path, content: Callable[[bytes], str]) -> str:
 
 async def open_store(
     layout: settings.ServerDirectoryLayout,
-    here: server_state.ServerState,
+    local_state: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
 ) -> MicStore:
     """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
     raised only when the store is used.
     """
-    etcd_access = load_etcd_settings(here.root)
+    etcd_access = load_etcd_settings(local_state.root)
     if etcd_access is None:
-        return await member_setup.open_store(layout.store, here, clock, random)
+        return await member_setup.open_store(layout.store, local_state, clock, random)
     from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 an HTTP client, for those who need one
 
     store = etcd.EtcdStore(
         etcd_access,
-        here.identity.cluster,
+        local_state.identity.cluster,
         clock,
         random,
-        create=here.root.read(bootstrap.FILE) is not None,
+        create=local_state.root.read(bootstrap.FILE) is not None,
         held=await _lock_directory(layout.store),
     )
     store.copies = layout.store

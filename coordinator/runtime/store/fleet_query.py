@@ -84,7 +84,7 @@ class _RecordingSubscriber:
 
 
 async def query_servers(
-    here: server_state.ServerState,
+    local_state: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
     places: Sequence[QueryTarget],
@@ -97,7 +97,7 @@ async def query_servers(
 
     async def one(place: QueryTarget) -> None:
         async with slots:
-            content = await _query(here, clock, random, place)
+            content = await _query(local_state, clock, random, place)
         if content is not None:
             result[place] = content
 

@@ -236,13 +236,13 @@ async def _has_quorum(store: raft.RaftStore) -> bool:
 
 
 async def resolve_server_ids(
-    store: port.Store, here: server_state.ServerState, wanted: dict[names.ServerName, str]
+    store: port.Store, local_state: server_state.ServerState, wanted: dict[names.ServerName, str]
 ) -> dict[names.ServerName, names.ServerId]:
     """Return the ids of the given servers. Raises `NotFoundError` if one of them is not enrolled."""
     trust = await store.get(keys.TRUST)
     if trust is None:
         raise errors.NotFoundError("the store has not been initialised yet")
-    keyring = signing.Keyring.from_trusted_bundle(trust.value, here.identity.cluster)
+    keyring = signing.Keyring.from_trusted_bundle(trust.value, local_state.identity.cluster)
     signed = [mirror.verify(item.value, keyring) for item in (await store.scan(keys.ADMISSIONS)).items]
     result = {
         admission.content.name: admission.content.server_id
@@ -260,7 +260,7 @@ async def resolve_server_ids(
 
 
 def write(
-    here: server_state.ServerState,
+    local_state: server_state.ServerState,
     output: pathlib.Path,
     members: tuple[str, ...],
     data: bytes,
@@ -269,9 +269,9 @@ def write(
     """Write the handover file that the other members need for `tiercast store join`. Raises `NotFoundError` if this
     server has no authority keys, and `OSError` if the file cannot be written.
     """
-    own = authority.Authority.load(here.root)
+    own = authority.Authority.load(local_state.root)
     content = HandoverContent(
-        here.identity.cluster,
+        local_state.identity.cluster,
         members,
         data,
         own.ca_key_pem,
@@ -367,19 +367,19 @@ def _adopt_authority_keys(local_state: server_state.ServerState, content: Handov
     save_authority(local_state, authority_keys)
 
 
-def save_authority(here: server_state.ServerState, given: authority.Authority) -> None:
+def save_authority(local_state: server_state.ServerState, given: authority.Authority) -> None:
     """Save the authority keys `given` on this server, unless the server's own keys are at least as new. Raises
     `IdentityError` if this server has the keys of another cluster.
     """
     try:
-        local_keys = authority.Authority.load(here.root)
+        local_keys = authority.Authority.load(local_state.root)
     except errors.NotFoundError:
-        given.save(here.root)
+        given.save(local_state.root)
         return
     if local_keys.cluster != given.cluster:
         raise errors.IdentityError("this server has the authority keys of another cluster")
     if local_keys.number < given.number:
-        given.save(here.root)
+        given.save(local_state.root)
 
 
 async def serve_until_role_assigned(ground: StoreEnv) -> names.Version | None:
@@ -401,13 +401,13 @@ async def serve_until_role_assigned(ground: StoreEnv) -> names.Version | None:
     return now.content.version
 
 
-def has_mic_role(here: server_state.ServerState) -> bool:
+def has_mic_role(local_state: server_state.ServerState) -> bool:
     """Return whether this server has the `mic` role in the configuration document that it has accepted."""
-    own = here.content.admissions.get(here.identity.server_id)
-    if own is None or here.body is None:
+    own = local_state.content.admissions.get(local_state.identity.server_id)
+    if own is None or local_state.body is None:
         return False
     return own.content.name in {
-        parent.server for parent in server_state.coordinator_addresses(here, here.body)
+        parent.server for parent in server_state.coordinator_addresses(local_state, local_state.body)
     }
 
 

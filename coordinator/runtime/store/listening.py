@@ -22,7 +22,7 @@ Missing = Callable[[roll_call.SiteInventoryCollector], tuple[names.SiteName, ...
 
 
 async def collect_site_reports(  # noqa: PLR0913 the parts of the environment, each by name
-    home: server_state.ServerState,
+    local_state: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
     *,
@@ -34,8 +34,10 @@ async def collect_site_reports(  # noqa: PLR0913 the parts of the environment, e
     """Listen until `missing` returns no site, or for at most `limit_s` seconds. Raises `InUseError` if the port is
     in use, and `UnreachableError` if the address is not local.
     """
-    machine = roll_call.SiteInventoryCollector(home.identity.cluster, home.identity.server_id, home.content)
-    listener = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), _reject_output)
+    machine = roll_call.SiteInventoryCollector(
+        local_state.identity.cluster, local_state.identity.server_id, local_state.content
+    )
+    listener = driver.Driver(machine, driver.DriverEnv(clock, random, local_state.own), _reject_output)
     now = clock.monotonic()
     deadline, reported_at = now + limit_s, now
     try:

@@ -30,7 +30,10 @@ POLL_INTERVAL_S = 0.25
 
 
 async def open_store(
-    directory: pathlib.Path, here: server_state.ServerState, clock: effects.Clock, random: effects.Random
+    directory: pathlib.Path,
+    local_state: server_state.ServerState,
+    clock: effects.Clock,
+    random: effects.Random,
 ) -> raft.RaftStore:
     """Open this server's store member.
 
@@ -40,8 +43,8 @@ async def open_store(
     """
     await anyio.to_thread.run_sync(finish_interrupted_handover, directory)
     first = (
-        here.root.read(bootstrap.FILE) is not None
-        and len(server_state.coordinator_addresses(here, here.body or b"")) <= 1
+        local_state.root.read(bootstrap.FILE) is not None
+        and len(server_state.coordinator_addresses(local_state, local_state.body or b"")) <= 1
     )
     identity = await _identity(directory)
     if identity is None and not first:
@@ -50,9 +53,13 @@ async def open_store(
             hint="run `tiercast store members --set ...` on a current member, then `tiercast store join "
             "FILE` on this server",
         )
-    group = None if identity is None or len(identity.members) == 1 else group_settings(identity, here, clock)
+    group = (
+        None
+        if identity is None or len(identity.members) == 1
+        else group_settings(identity, local_state, clock)
+    )
     return await raft.open_store(
-        directory, cluster=here.identity.cluster, clock=clock, random=random, create=first, group=group
+        directory, cluster=local_state.identity.cluster, clock=clock, random=random, create=first, group=group
     )
 
 
@@ -114,23 +121,25 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
 
 
 def group_settings(
-    identity: journal.Identity, here: server_state.ServerState, clock: effects.Clock
+    identity: journal.Identity, local_state: server_state.ServerState, clock: effects.Clock
 ) -> transport.GroupSettings:
     """Return the addresses and TLS settings for this store member's connections to the other members. Raises
     `DamagedError` if a member id is invalid, and `IdentityError` if the member belongs to another server.
     """
     member_ids = membership.parse_members(identity.members)
     own = membership.parse_member(identity.member)
-    if own is None or own.server != here.identity.server_id:
+    if own is None or own.server != local_state.identity.server_id:
         raise errors.IdentityError(
             f"the store member {identity.member} belongs to another server (this server is "
-            f"{here.identity.server_id})"
+            f"{local_state.identity.server_id})"
         )
     return transport.GroupSettings(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
-        lambda: here.own.server_context,
-        lambda: here.own.client,
-        _make_peer_identifier(here, {member_id.server: member_id.member for member_id in member_ids}, clock),
+        lambda: local_state.own.server_context,
+        lambda: local_state.own.client,
+        _make_peer_identifier(
+            local_state, {member_id.server: member_id.member for member_id in member_ids}, clock
+        ),
     )
 
 

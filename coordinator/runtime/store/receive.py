@@ -62,11 +62,11 @@ class StoreReceiver:
     """Copies the store from the coordinator to this server."""
 
     def __init__(
-        self, layout: settings.ServerDirectoryLayout, order: CopyOrder, here: server_state.ServerState
+        self, layout: settings.ServerDirectoryLayout, order: CopyOrder, local_state: server_state.ServerState
     ) -> None:
         self._layout = layout
         self._order = order
-        self._here = here
+        self._here = local_state
         self._taker = copying.CopyReceiver()
         self._whole = False
         self._taken_all = anyio.Event()
@@ -76,7 +76,7 @@ class StoreReceiver:
         self._looked = False
         """Whether the checks of disk space and connectivity have run at least once."""
         self._local = order.address if order.address.startswith("127.") else None
-        self._artifacts = artifact_copy.ArtifactCopy(layout, here, order.parents, self._local)
+        self._artifacts = artifact_copy.ArtifactCopy(layout, local_state, order.parents, self._local)
 
     async def run(self) -> None:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""

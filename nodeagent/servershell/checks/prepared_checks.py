@@ -20,15 +20,15 @@ class PreparedChecks:
     async def with_problems(
         self,
         status: prepared_body.PrepareStatus,
-        stage: rehearsal.CheckEnv,
+        check_env: rehearsal.CheckEnv,
         body: bytes,
         running: expansion.Expanded | None,
     ) -> prepared_body.PrepareStatus:
         """Return `status` with the problems of the roles in the prepared document `body`."""
         roles, skipped = set[str](), set[str]()
         if status.downloading:
-            site = await anyio.to_thread.run_sync(site_reader.read, body, stage.server)
-            placed = [one.name for one in site.by_server.get(stage.server, ())]
+            site = await anyio.to_thread.run_sync(site_reader.read, body, check_env.server)
+            placed = [one.name for one in site.by_server.get(check_env.server, ())]
             roles.update(placed)
             skipped.update(
                 one for one in placed if applications.of_role(site.document, one) in status.downloading
@@ -39,11 +39,11 @@ class PreparedChecks:
         if status.downloading and roles <= skipped | passed:
             return status
         found = await anyio.to_thread.run_sync(
-            prepare_check.check_body, stage.server, body, running, stage.catalogue
+            prepare_check.check_body, check_env.server, body, running, check_env.catalogue
         )
         found = tuple(problem for problem in found if problem.role not in skipped)
         found += await rehearsal.find_problems(
-            stage, body, running, passed.union(skipped, (one.role for one in found))
+            check_env, body, running, passed.union(skipped, (one.role for one in found))
         )
         self._passed = status.digest, frozenset(roles - skipped - {problem.role for problem in found})
         return status.with_problems((*status.problems, *found))

@@ -36,39 +36,39 @@ class CheckEnv(msgspec.Struct, frozen=True):
 
 
 async def find_problems(
-    stage: CheckEnv, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
+    check_env: CheckEnv, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
 ) -> tuple[prepared_body.Problem, ...]:
     """Run the `check` command of each new or changed role in a prepared revision, and return the failures.
 
     `body` is the prepared document, and `now` is the currently accepted document. The roles in `known` are skipped,
     because they are already known to have a problem.
     """
-    new = site_reader.read(body, stage.server)
-    before = {} if now is None else {item.name: item for item in now.by_server.get(stage.server, ())}
+    new = site_reader.read(body, check_env.server)
+    before = {} if now is None else {item.name: item for item in now.by_server.get(check_env.server, ())}
     result: list[prepared_body.Problem] = []
     semaphore = anyio.Semaphore(AT_ONCE)
 
     async def rehearse(item: expansion.PlacedRole) -> None:
         async with semaphore:
-            text = await run_check(stage, item)
+            text = await run_check(check_env, item)
         if text:
             result.append(prepared_body.Problem(item.name, "check", text[: prepare_check.SENTENCE]))
 
     async with anyio.create_task_group() as tasks:
-        for placed in new.by_server.get(stage.server, ()):
+        for placed in new.by_server.get(check_env.server, ()):
             if placed.running and placed.name not in known and placed != before.get(placed.name):
                 tasks.start_soon(rehearse, placed)
     return tuple(sorted(result, key=lambda problem: problem.role))
 
 
-async def run_check(stage: CheckEnv, placed: expansion.PlacedRole) -> str:
+async def run_check(check_env: CheckEnv, placed: expansion.PlacedRole) -> str:
     """Run the check of one role, and return the problem or an empty string."""
-    kind = stage.catalogue.get(placed.type)
+    kind = check_env.catalogue.get(placed.type)
     if kind is None or kind.rehearse is None:
         return ""
     try:
-        await _wait_for_secrets(stage, placed)
-        return await kind.rehearse(kind.read(placed.running_params), _context(stage, placed))
+        await _wait_for_secrets(check_env, placed)
+        return await kind.rehearse(kind.read(placed.running_params), _context(check_env, placed))
     except role.RoleRefusedError as refusal:
         return refusal.detail
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
@@ -76,22 +76,22 @@ async def run_check(stage: CheckEnv, placed: expansion.PlacedRole) -> str:
         return f"the check of the role type {placed.type!r} {role_errors.describe_unexpected(error)}"
 
 
-async def _wait_for_secrets(stage: CheckEnv, placed: expansion.PlacedRole) -> None:
+async def _wait_for_secrets(check_env: CheckEnv, placed: expansion.PlacedRole) -> None:
     """Give the server time to fetch the role's secrets. If the secrets are still missing after that time, the
     check reports them as missing.
     """
-    cache, references = secret_cache.Cache(stage.layout.root), secret_references.of_params(placed.params)
+    cache, references = secret_cache.Cache(check_env.layout.root), secret_references.of_params(placed.params)
     with anyio.move_on_after(SECRETS_S):
         while not cache.has(references):  # noqa: ASYNC110 the copies are files
             await anyio.sleep(SECRETS_POLL_S)
 
 
-def _context(stage: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
-    layout = stage.layout
+def _context(check_env: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
+    layout = check_env.layout
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(
         role=placed.name,
-        server=stage.server,
+        server=check_env.server,
         site=placed.site or names.SiteName(""),
         address=placed.address,
         node_directory=str(layout.run / "prepared"),
@@ -101,8 +101,8 @@ def _context(stage: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
         socket="",
         clock=clock.SystemClock(),
         random=clock.SystemRandom(),
-        launcher=stage.launcher,
-        view=lambda: role.View(names.NO_VERSION, names.Digest(""), b"", stage.second_schema),
+        launcher=check_env.launcher,
+        view=lambda: role.View(names.NO_VERSION, names.Digest(""), b"", check_env.second_schema),
         changed=lambda: None,
         background=lambda _function: None,
         secret=functools.partial(secret_cache.Cache(layout.root).reveal, log_path),

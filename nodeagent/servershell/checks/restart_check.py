@@ -11,7 +11,7 @@ _LOG = logs.Log("servershell")
 
 
 async def restarts_all_programs(
-    stage: rehearsal.CheckEnv, running: topology.Node, planned: topology.Node
+    check_env: rehearsal.CheckEnv, running: topology.Node, planned: topology.Node
 ) -> bool:
     """Return whether every program needs a restart for its new parameters, and accepts them. A program that rejects its
     parameters keeps running.
@@ -21,13 +21,13 @@ async def restarts_all_programs(
     def needs_restarts() -> bool:
         pairs = ((before[placed.name], placed) for placed in planned.roles)
         try:
-            if not all(diff.needs_restart(old, new, stage.catalogue) for old, new in pairs):
+            if not all(diff.needs_restart(old, new, check_env.catalogue) for old, new in pairs):
                 return False
         except Exception:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
             _LOG.crashed("a role type raised an exception while comparing parameters", node=planned.name)
             return False
-        return not prepare_check.role_problems(planned.roles, running.roles, stage.catalogue)
+        return not prepare_check.role_problems(planned.roles, running.roles, check_env.catalogue)
 
     if not await anyio.to_thread.run_sync(needs_restarts):
         return False
-    return not any([await rehearsal.run_check(stage, placed) for placed in planned.roles])
+    return not any([await rehearsal.run_check(check_env, placed) for placed in planned.roles])

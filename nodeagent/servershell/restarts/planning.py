@@ -110,7 +110,7 @@ def changes_roles(current: expansion.Expanded, wanted: expansion.Expanded, serve
 
 
 def schedule(
-    window: objects.RestartPolicy,
+    restart_policy: objects.RestartPolicy,
     owed: objects.RestartConditions,
     switch: Switch,
     *,
@@ -129,19 +129,21 @@ def schedule(
     # After a rename of the site, the membership record can arrive before the target that renames the freeze.
     sites = own.site, topology.site_by_server(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
-    facts = restart_gate.situation(window, owed, own.server_id, sites, document)
-    shared = rotations.for_switch(current, wanted, own.name, window.promoted, binds_replicas=owed.rotates)
+    facts = restart_gate.situation(restart_policy, owed, own.server_id, sites, document)
+    shared = rotations.for_switch(
+        current, wanted, own.name, restart_policy.promoted, binds_replicas=owed.rotates
+    )
     # A server without roles may already run the revision of a rotation for which the rest of its site is waiting.
     joins_rotation = owed.rotates and topology.placement_of(current.document, own.name) is not None
     if joins_rotation and owed.period and shared is None:  # the site may rotate before the window opens
-        shared = rotations.for_switch(current, wanted, own.name, window.promoted, is_joining=True)
+        shared = rotations.for_switch(current, wanted, own.name, restart_policy.promoted, is_joining=True)
     rotation = None if owed.overdue else shared
     may_wait = is_in_use or facts.frozen_until or rotation or joins_rotation
     if not may_wait or not affects(current, wanted, own.name):
         return None
     changing = replica_sets.changing_roles(current, wanted, own.name)
-    keep = 0 if own.server_id in window.exempt else owed.keep
-    is_queued = bool(keep) and window.is_queued(own.server_id) and not is_cut_off
+    keep = 0 if own.server_id in restart_policy.exempt else owed.keep
+    is_queued = bool(keep) and restart_policy.is_queued(own.server_id) and not is_cut_off
     needs_stock = (owed.period or keep or owed.rotates or switch.interrupts_rotation) and not owed.overdue
     planned = Schedule(
         pointer.revision,
@@ -149,7 +151,7 @@ def schedule(
         facts.zone,
         is_held=facts.is_halted
         or is_queued
-        or _is_held_for_replicas(window.hold, owed, own, is_cut_off=is_cut_off),
+        or _is_held_for_replicas(restart_policy.hold, owed, own, is_cut_off=is_cut_off),
         server=own.name,
         is_queued=is_queued and not facts.is_halted,
         lacks=next(needs.items(wanted, own.name).describe_missing(stock), "")
@@ -164,7 +166,7 @@ def schedule(
     )
     if not keep:
         return planned
-    planned = _with_turn_and_permit(planned, window, owed, switch, is_cut_off=is_cut_off)
+    planned = _with_turn_and_permit(planned, restart_policy, owed, switch, is_cut_off=is_cut_off)
     is_local = owed.keep_per == replica_sets.SITE or (planned.permit and owed.keep_per != replica_sets.SYSTEM)
     return msgspec.structs.replace(planned, relies_on_queue=bool(rotation) and not (is_local or is_cut_off))
 

@@ -293,7 +293,7 @@ async def activate_without_rollout(
     change = conditions.Change(number, document, difference, policy, last_replicas=announced)
     await txn.activate(
         revision,
-        window=conditions.restart_policy_for_activation(
+        restart_policy=conditions.restart_policy_for_activation(
             txn.ctx, txn.state, change, undone=undone, staged=staged
         ),
     )

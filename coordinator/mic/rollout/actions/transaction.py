@@ -157,10 +157,10 @@ class Transaction:
         if (restart_policy := self.target.restart_policy) is not None:
             self.set_restart_policy(msgspec.structs.replace(restart_policy, **changes))
 
-    def set_restart_policy(self, window: objects.RestartPolicy | None) -> None:
+    def set_restart_policy(self, restart_policy: objects.RestartPolicy | None) -> None:
         """Replace the restart policy that is sent to the servers."""
-        if window != self.target.restart_policy:
-            self.sign_new_target(window=window)
+        if restart_policy != self.target.restart_policy:
+            self.sign_new_target(window=restart_policy)
 
     def set_owed(self, owed: tuple[rollout_record.Record, ...]) -> None:
         """Replace the owed releases, and update the hold that they need."""
@@ -291,10 +291,10 @@ class Transaction:
         revision: NewRevision,
         rollout: names.RolloutId | None = None,
         unconfirmed: objects.Unconfirmed | None = None,
-        window: objects.RestartPolicy | None = None,
+        restart_policy: objects.RestartPolicy | None = None,
     ) -> None:
         """Make a revision the active one. If `unconfirmed` is set, each server reverts the revision unless it is
-        confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
+        confirmed in time. `restart_policy` holds the conditions under which the servers restart (see `conditions`).
         """
         ctx, before, document = self.ctx, self.state, revision.document
         concerned = self._changed_applications(revision)
@@ -308,7 +308,7 @@ class Transaction:
             prepared=None,
             early=None,
             unconfirmed=unconfirmed,
-            window=window,
+            window=restart_policy,
         )
         assigned_admissions = admissions.sign_all(
             ctx, membership.updates_on_activation(before.content, expanded)

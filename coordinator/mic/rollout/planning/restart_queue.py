@@ -49,7 +49,7 @@ def describe_replica_wait(ctx: context.RequestContext, server: names.ServerId) -
 
 
 async def update_restart_policy(
-    ctx: context.RequestContext, state: mic_state.State, window: objects.RestartPolicy
+    ctx: context.RequestContext, state: mic_state.State, restart_policy: objects.RestartPolicy
 ) -> objects.RestartPolicy:
     """Return the restart policy of `state` with the current freezes, and with the queued and the cleared servers."""
     owing, view = pending.restarts_by_server(ctx, state), ctx.convergence
@@ -57,22 +57,26 @@ async def update_restart_policy(
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
     frozen = _relevant_freezes(holds.unexpired_holds(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
-    window = msgspec.structs.replace(window, frozen=frozen, cleared=window.cleared or ())
+    restart_policy = msgspec.structs.replace(
+        restart_policy, frozen=frozen, cleared=restart_policy.cleared or ()
+    )
     if not ctx.settled:
-        return window
+        return restart_policy
     in_turn = [server for server, owed in owing.items() if owed.conditions.keep]
     uninstalled = _uninstalled_servers(ctx, state) if in_turn else frozenset()
-    window = _with_uninstalled(ctx, state, window, uninstalled)
-    gate = _SchedulingPass(ctx, state, window, owing)
+    restart_policy = _with_uninstalled(ctx, state, restart_policy, uninstalled)
+    gate = _SchedulingPass(ctx, state, restart_policy, owing)
     await gate.prepare()
     queued = gate.queue()
     cleared = gate.clear(queued)
     notes = ctx.rollout_progress.replica_notes = dict(gate.notes)
-    for server in in_turn if window.uninstalled_among(uninstalled) != uninstalled else ():
+    for server in in_turn if restart_policy.uninstalled_among(uninstalled) != uninstalled else ():
         notes[server] = "; ".join(filter(None, (notes.get(server), _MISCOUNTED)))
     # The other cleared servers follow when these have restarted.
-    window = msgspec.structs.replace(window, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS]))
-    return _with_queue(ctx, window, sorted(queued))
+    restart_policy = msgspec.structs.replace(
+        restart_policy, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS])
+    )
+    return _with_queue(ctx, restart_policy, sorted(queued))
 
 
 def _uninstalled_servers(ctx: context.RequestContext, state: mic_state.State) -> frozenset[names.ServerName]:
@@ -85,7 +89,7 @@ def _uninstalled_servers(ctx: context.RequestContext, state: mic_state.State) ->
 def _with_uninstalled(
     ctx: context.RequestContext,
     state: mic_state.State,
-    window: objects.RestartPolicy,
+    restart_policy: objects.RestartPolicy,
     uninstalled: Collection[names.ServerName],
 ) -> objects.RestartPolicy:
     """Write the servers that have never connected into a restart policy. If neither their names nor their ranges fit,
@@ -95,16 +99,16 @@ def _with_uninstalled(
     if len(listed) < len(uninstalled):
         known = (*state.document.servers, *(entry.name for entry in ctx.convergence.targets.values()))
         if len(ranges := id_ranges.encode(uninstalled, known)) <= server_lists.share_bytes(ctx):
-            return msgspec.structs.replace(window, uninstalled=(), uninstalled_ranges=ranges)
-    return msgspec.structs.replace(window, uninstalled=listed, uninstalled_ranges=b"")
+            return msgspec.structs.replace(restart_policy, uninstalled=(), uninstalled_ranges=ranges)
+    return msgspec.structs.replace(restart_policy, uninstalled=listed, uninstalled_ranges=b"")
 
 
 def _with_queue(
-    ctx: context.RequestContext, window: objects.RestartPolicy, queued: Sequence[names.ServerId]
+    ctx: context.RequestContext, restart_policy: objects.RestartPolicy, queued: Sequence[names.ServerId]
 ) -> objects.RestartPolicy:
     """Write the queue into a restart policy. Of a long queue, only the servers that cannot read ranges are listed."""
     if len(queued) <= limits.EARLY_SERVERS:
-        return msgspec.structs.replace(window, queued=tuple(queued), queued_ranges=b"")
+        return msgspec.structs.replace(restart_policy, queued=tuple(queued), queued_ranges=b"")
     reads_ranges = server_lists.range_support(ctx)
     older = [server for server in queued if not reads_ranges.get(server)]
     listed = server_lists.fitting_prefix(ctx, older)
@@ -113,7 +117,7 @@ def _with_queue(
         **dict.fromkeys(older[len(listed) :], _UNQUEUED),
     }
     return msgspec.structs.replace(
-        window, queued=tuple(listed), queued_ranges=id_ranges.encode(queued, reads_ranges)
+        restart_policy, queued=tuple(listed), queued_ranges=id_ranges.encode(queued, reads_ranges)
     )
 
 

@@ -158,20 +158,20 @@ async def claim_prefix(through: gateway.Gateway, prefix: str, guard: keys.Guard)
 
 
 async def activate_root(
-    through: gateway.Gateway, ours: transactions.DataLocation, cluster: names.ClusterId, level: int
+    through: gateway.Gateway, location: transactions.DataLocation, cluster: names.ClusterId, level: int
 ) -> None:
-    """Make the set of keys under `ours.root` the store's current data, by writing that root and the feature level
+    """Make the set of keys under `location.root` the store's current data, by writing that root and the feature level
     to the guard key in etcd.
 
     Raises `ConflictError` if another process has changed the guard key, and `UnknownOutcomeError` if etcd does not
     confirm the write.
     """
-    guard = keys.guard_key(ours.prefix)
+    guard = keys.guard_key(location.prefix)
     guard_value = msgspec.json.encode(
-        keys.Guard(keys.format_version_for_level(level), cluster, ours.root, ours.revision_offset)
+        keys.Guard(keys.format_version_for_level(level), cluster, location.root, location.revision_offset)
     )
     unchanged = transactions.compare_clause(
-        guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
+        guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision
     )
     request = {"compare": [unchanged], "success": [transactions.put_request(guard, guard_value)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.ONCE)
@@ -205,11 +205,11 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 # --- sessions -------------------------------------------------------------------------------------------------------------
 
 
-def create_session_request(ours: transactions.DataLocation, session: int) -> messages.Message:
+def create_session_request(location: transactions.DataLocation, session: int) -> messages.Message:
     """Return the etcd request that creates a session."""
-    guard, name = keys.guard_key(ours.prefix), ours.keys.session_key(session)
+    guard, name = keys.guard_key(location.prefix), location.keys.session_key(session)
     unchanged = transactions.compare_clause(
-        guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
+        guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision
     )
     request = [
         transactions.range_request(guard),
@@ -223,9 +223,9 @@ def create_session_request(ours: transactions.DataLocation, session: int) -> mes
     }
 
 
-async def trim_sessions(through: gateway.Gateway, ours: transactions.DataLocation, most: int) -> None:
+async def trim_sessions(through: gateway.Gateway, location: transactions.DataLocation, most: int) -> None:
     """Delete the least recently used sessions, so that at most `most` remain."""
-    start, root = ours.keys.sessions_prefix, ours.keys
+    start, root = location.keys.sessions_prefix, location.keys
     request = {
         "key": start, "range_end": commands.prefix_end(start), "keys_only": True,
         "sort_order": "ASCEND", "sort_target": "MOD",
@@ -251,18 +251,18 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.DataLocatio
 # --- unused large values -----------------------------------------------------------------------------------------------
 
 
-async def delete_unused_chunks(through: gateway.Gateway, ours: transactions.DataLocation) -> None:
+async def delete_unused_chunks(through: gateway.Gateway, location: transactions.DataLocation) -> None:
     """Delete the chunks of large values that are no longer used. Chunks are left over when their key is deleted or
     overwritten. Errors are ignored, because the next cleanup deletes any remaining chunks.
     """
-    start = ours.keys.chunk_users_prefix
+    start = location.keys.chunk_users_prefix
     request = {"key": start, "range_end": commands.prefix_end(start)}
     try:
         result = await through.call(messages.RANGE, request, messages.Range)
         for item in result.kvs:
             group = bytes.fromhex(item.key.removeprefix(start).decode())
-            if not await _is_referenced(through, ours.keys, group, _HOLDERS.decode(item.value)):
-                await _delete_chunk_group(through, ours.keys, group, item)
+            if not await _is_referenced(through, location.keys, group, _HOLDERS.decode(item.value)):
+                await _delete_chunk_group(through, location.keys, group, item)
     except (errors.TiercastError, msgspec.MsgspecError, ValueError):
         return
 

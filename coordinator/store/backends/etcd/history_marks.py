@@ -77,7 +77,7 @@ class WriteCounterTracker:
         """Whether anything has been written since the counter was last incremented."""
 
     async def has_lost_writes(
-        self, ours: transactions.DataLocation, seen: Iterable[port.CommitPoint]
+        self, location: transactions.DataLocation, seen: Iterable[port.CommitPoint]
     ) -> bool:
         """Return whether etcd has lost a write. The check covers this process's own writes and the positions in
         `seen`, which servers have recorded.
@@ -85,16 +85,16 @@ class WriteCounterTracker:
         If nothing is lost, the method also brings the write counter up to date: it increments the counter if the
         store has been written to since the last increment. Errors from etcd are propagated.
         """
-        if ours.root != self._root:
-            self._root, self.point, self.due = ours.root, None, True
-            await self._read(ours)
-        known = [one for one in seen if one.group == ours.root]
+        if location.root != self._root:
+            self._root, self.point, self.due = location.root, None, True
+            await self._read(location)
+        known = [one for one in seen if one.group == location.root]
         if any(map(self._mark.is_missing, known)):
-            await self._read(ours)
+            await self._read(location)
         while not any(map(self._mark.is_missing, (*known, *self._own_points))):
-            if not self.due or await self._write(ours):
+            if not self.due or await self._write(location):
                 return False
-            await self._read(ours)
+            await self._read(location)
         return True
 
     @property

@@ -19,17 +19,17 @@ A = TypeVar("A")
 
 
 async def read(
-    through: gateway.Gateway, ours: transactions.DataLocation, compacted: int, known_keys: int = 0
+    through: gateway.Gateway, location: transactions.DataLocation, compacted: int, known_keys: int = 0
 ) -> port.StoreStatus:
     """Return the store's status from the first etcd member that responds. If no member responds, raise the last
     member's error. With `known_keys`, the keys are not counted.
     """
     member = await _first_responding_member(through)
-    start = ours.keys.to_etcd_key(b"")
+    start = location.keys.to_etcd_key(b"")
     data = {
-        "key": start, "range_end": ours.keys.range_end(b""), "count_only": True, "serializable": True,
+        "key": start, "range_end": location.keys.range_end(b""), "count_only": True, "serializable": True,
     }  # fmt: skip
-    guard = {"key": keys.guard_key(ours.prefix), "serializable": True}
+    guard = {"key": keys.guard_key(location.prefix), "serializable": True}
     try:
         counted, guard_range, status, group = await asyncio.gather(
             through.call_member(member, messages.RANGE, guard if known_keys else data, messages.Range),
@@ -45,14 +45,14 @@ async def read(
         backend="etcd",
         members=_member_statuses(group, member, counted.header),
         leader=f"{etcd_status.leader:x}" if etcd_status.leader else None,
-        revision=ours.keys.store_revision(counted.header.revision),
-        compacted=max(compacted, ours.revision_offset),
+        revision=location.keys.store_revision(counted.header.revision),
+        compacted=max(compacted, location.revision_offset),
         size_bytes=etcd_status.db_size_in_use,
         keys=known_keys or counted.count,
         term=etcd_status.raft_term,
         committed=etcd_status.raft_index,
         applied=etcd_status.raft_applied_index,
-        sealed=current_guard is None or current_guard.root != ours.root,
+        sealed=current_guard is None or current_guard.root != location.root,
         shared=True,
         alarms=etcd_status.errors,
         level=0 if current_guard is None else current_guard.level,

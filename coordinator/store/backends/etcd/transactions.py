@@ -82,19 +82,19 @@ class DataLocation(msgspec.Struct, frozen=True):
 # --- requests ------------------------------------------------------------------------------------------------------------
 
 
-def encode(parted: large_values.ChunkedTxn, ours: DataLocation, attempt: int = 0) -> messages.Message:
+def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int = 0) -> messages.Message:
     """Encode a transaction as an etcd request. `attempt` chooses the group of compares that selects the branch.
     Raises `TooLargeError` if the transaction exceeds etcd's limits.
     """
-    txn, root = parted.txn, ours.keys
+    txn, root = parted.txn, location.keys
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
             f"the transaction has too many conditions for etcd: {len(txn.compare)} (limit {COMPARES})",
             hint="split the transaction into several smaller ones",
         )
-    guard = keys.guard_key(ours.prefix)
+    guard = keys.guard_key(location.prefix)
     internal_compares = [
-        compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
+        compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision)
     ]
     check_reads = [range_request(guard)]
     before: list[messages.Message] = []
@@ -270,7 +270,7 @@ def _delete_obsolete_results_op(root: keys.KeyLayout, request: commands.RequestI
 
 
 def decode_outcome(
-    answer: messages.Txn, txn: commands.Txn, ours: DataLocation
+    answer: messages.Txn, txn: commands.Txn, location: DataLocation
 ) -> tuple[bool, tuple[messages.OperationResponse, ...]] | port.TxnResult:
     """Decode etcd's response to a transaction.
 
@@ -285,10 +285,10 @@ def decode_outcome(
     assert inner is not None, "the last response must belong to the caller's failure branch"
     if inner.succeeded:
         return False, _caller_operation_results(inner, txn, len(txn.failure))
-    return handle_skipped_txn(answer, ours)
+    return handle_skipped_txn(answer, location)
 
 
-def handle_skipped_txn(answer: messages.Txn, ours: DataLocation) -> port.TxnResult:
+def handle_skipped_txn(answer: messages.Txn, location: DataLocation) -> port.TxnResult:
     """Handle a transaction that etcd has skipped. There are three possible causes:
 
     - An earlier attempt was already executed. The recorded result of that attempt is returned.
@@ -296,10 +296,10 @@ def handle_skipped_txn(answer: messages.Txn, ours: DataLocation) -> port.TxnResu
     - The store no longer remembers the request. `UnknownOutcomeError` is raised.
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
-    check_guard(result[0], ours)
+    check_guard(result[0], location)
     session, record = result[1], result[2]
     if record:
-        revision = ours.keys.store_revision(record[0].mod_revision)
+        revision = location.keys.store_revision(record[0].mod_revision)
         return port.TxnResult(record[0].value == DONE, revision, repeated=True)
     if not session:
         raise errors.UnknownOutcomeError(
@@ -308,13 +308,13 @@ def handle_skipped_txn(answer: messages.Txn, ours: DataLocation) -> port.TxnResu
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 
 
-def check_guard(guard: Sequence[messages.Item], ours: DataLocation) -> None:
+def check_guard(guard: Sequence[messages.Item], location: DataLocation) -> None:
     """Raise `RefusedError` if etcd's guard key has changed since the store was opened. The guard key points to the
     store's current data.
     """
-    if not guard or guard[0].mod_revision != ours.guard_revision:
+    if not guard or guard[0].mod_revision != location.guard_revision:
         raise GuardChangedError(
-            f"the store under the etcd prefix {ours.prefix} has been replaced since this coordinator opened it",
+            f"the store under the etcd prefix {location.prefix} has been replaced since this coordinator opened it",
             hint="the store was recovered or recreated from another server; restart this coordinator to "
             "use the new store",
         )

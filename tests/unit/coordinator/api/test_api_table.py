@@ -180,5 +180,5 @@ def test_a_read_verb_gets_its_parameters_from_the_fields_of_its_request() -> Non
         "views.lists:nodes", "Nodes.", page=10,
     )  # fmt: skip
     assert route.query == ("site", "after", "limit", "label", "like")
-    given = parameters.RequestParts(path={"server": "n1"}, query={"site": "north", "limit": "99"})
-    assert build.request(route, given) == views.Nodes(site="north", server="n1", limit=10)
+    parts = parameters.RequestParts(path={"server": "n1"}, query={"site": "north", "limit": "99"})
+    assert build.request(route, parts) == views.Nodes(site="north", server="n1", limit=10)

@@ -375,11 +375,11 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(cluster: Cl
     async def act(_ctx: Any, _arguments: Any) -> tuple[str, ...]:
         return waits.pop(0)
 
-    def propose(turn: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
+    def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposal:
         if len(waits) < 2 and not waits[0]:  # the system shows that it is done before it is called again
             return kinds.Proposal(draft)
         return kinds.Proposal(
-            turn.active.document, actions=(kinds.NonDocumentStep("copy", "the store is copied"),)
+            plan_input.active.document, actions=(kinds.NonDocumentStep("copy", "the store is copied"),)
         )
 
     with pytest.MonkeyPatch.context() as patched:

@@ -45,9 +45,11 @@ async def test_freezes_and_thaws_since_the_backup_are_recovered(chain):
 
 
 async def test_a_target_of_release_0_4_0_adds_its_freezes_to_those_of_the_backup(chain):
-    window = objects.RestartPolicy("", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",))))
+    restart_policy = objects.RestartPolicy(
+        "", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",)))
+    )
     backup = [records.Hold("freeze", "", "a", 99.0, 0.0, "ann")]
-    target = msgspec.structs.replace(chain.target, window=window)
+    target = msgspec.structs.replace(chain.target, window=restart_policy)
     recovered = recovered_limits.recovered_holds(target, backup, 10.0, is_backup_older=True)
     assert [(one.site, one.until) for one in recovered] == [("a", 99.0), ("b", 50.0)]
 

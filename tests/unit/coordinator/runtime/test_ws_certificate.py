@@ -39,12 +39,14 @@ class Stand:
         raw = self.first.initial_trust_bundle()
         body = signing.Keyring.from_trusted_bundle(raw, mic_world.CLUSTER).body
         content = mirror.Content(mirror.SignedTrust(raw, body))
-        here = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)
+        local_state = server_state.ServerState(self.disk, self.own.identity, raw, content, None, self.own)
         context = self.context()
         link = mic_client.Upstream(
-            here.subscriber_identity(messages.ChildKind.WS, context), content, here.driver_env(context)
+            local_state.subscriber_identity(messages.ChildKind.WS, context),
+            content,
+            local_state.driver_env(context),
         )
-        return ws_certificate.CertificateManager(context, here, link)
+        return ws_certificate.CertificateManager(context, local_state, link)
 
     def context(self) -> role.Context:
         place = str(self.state)

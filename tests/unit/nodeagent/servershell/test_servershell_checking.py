@@ -65,18 +65,18 @@ async def test_an_application_is_checked_once_while_another_one_downloads(
 ) -> None:
     checked = []
 
-    async def run_check(_stage: rehearsal.CheckEnv, placed: expansion.PlacedRole) -> str:
+    async def run_check(_check_env: rehearsal.CheckEnv, placed: expansion.PlacedRole) -> str:
         checked.append(placed.name)
         return ""
 
     monkeypatch.setattr(prepare_check, "check_body", lambda *_given: ())
     monkeypatch.setattr(rehearsal, "run_check", run_check)
     teams = await two_teams.Teams().open(two_teams.source())
-    stage = cast("rehearsal.CheckEnv", SimpleNamespace(server="north-a", catalogue={}))
+    check_env = cast("rehearsal.CheckEnv", SimpleNamespace(server="north-a", catalogue={}))
     checks, complete = prepared_checks.PreparedChecks(), prepared_body.PrepareStatus(1, FIRST.digest, "held")
     partial = prepared_body.PrepareStatus(1, FIRST.digest, "coming", (), "1 of 2 MB", {"shop": "1 of 2 MB"})
     for _ in range(2):
-        assert await checks.with_problems(partial, stage, teams.ctx.state.body, None) == partial
+        assert await checks.with_problems(partial, check_env, teams.ctx.state.body, None) == partial
     assert sorted(checked) == ["north-relay", "north-signs"]
-    await checks.with_problems(complete, stage, teams.ctx.state.body, None)
+    await checks.with_problems(complete, check_env, teams.ctx.state.body, None)
     assert "north-shop" in checked
