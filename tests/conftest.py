@@ -10,13 +10,12 @@ import os
 import pathlib
 import shutil
 import signal
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
 import hypothesis
 import pytest
 from xdist import scheduler
 
-from coordinator import limits
 from tests.support import own_mounts, own_network
 
 SUITE_TIMEOUT_S = {
@@ -66,6 +65,20 @@ PROGRAMS_OF_MARKER = {
 }
 ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
 """The files of the suite `integration` that `make test` runs."""
+ON_REAL_CLOCK = ("contracts", "security", "integration")
+"""The suites in which a stall of a busy machine could trigger a timeout of the product."""
+LONG_TIMEOUTS_S = {
+    "dials": {"coordinator.limits.DIAL_TIMEOUT_S": 60.0},
+    "store": {
+        "coordinator.store.backends.etcd.gateway.CALL_S": 60.0,
+        "coordinator.store.backends.etcd.gateway.TURN_S": 60.0,
+        "coordinator.store.backends.raft.client_calls.QUORUM_S": 60.0,
+        "coordinator.store.backends.raft.client_calls.UNKNOWN_OUTCOME_S": 60.0,
+    },
+    "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "coordinator.limits.LEASE_TTL_S": 600.0},
+    # After these timeouts, the Python client would leave its direct connection for HTTPS.
+    "client": {"tiercast.direct.CONNECT_S": 10.0, "tiercast.direct_connection.PING_S": 60.0},
+}
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1
 BROKEN: dict[str, str] = {}
@@ -252,36 +265,17 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
-@pytest.fixture
-def patient_dials(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests with both ends of a link in one process: a busy machine may take longer over a handshake than a dial lasts."""
-    monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", 60.0)
-
-
-@pytest.fixture
-def patient_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests of what a store answers, not of how soon it says that it cannot: a busy machine is slow to answer."""
-    for patience in (
-        "etcd.gateway.CALL_S",
-        "etcd.gateway.TURN_S",
-        "raft.client_calls.QUORUM_S",
-        "raft.client_calls.UNKNOWN_OUTCOME_S",
-    ):
-        monkeypatch.setattr(f"coordinator.store.backends.{patience}", 60.0)
-
-
-@pytest.fixture
-def patient_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep a coordinator in this process active through a stall, which its lease in a real store may not outlast."""
-    monkeypatch.setattr("coordinator.mic.state.leadership.ACTS_S", 400.0)
-    monkeypatch.setattr(limits, "LEASE_TTL_S", 600.0)
-
-
-@pytest.fixture
-def patient_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the Python client on its direct connection through a stall, after which it would otherwise use HTTPS."""
-    monkeypatch.setattr("tiercast.direct.CONNECT_S", 10.0)
-    monkeypatch.setattr("tiercast.direct_connection.PING_S", 60.0)
+@pytest.fixture(autouse=True)
+def long_timeouts(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Lengthen the product's timeouts in this process, except for the groups that a `real_timeouts` mark names."""
+    groups = dict(LONG_TIMEOUTS_S) if suite_of(request.node.nodeid) in ON_REAL_CLOCK else {}
+    for name in {name for mark in request.node.iter_markers("real_timeouts") for name in mark.args}:
+        del groups[name]
+    with pytest.MonkeyPatch.context() as patch:
+        for timeouts in groups.values():
+            for constant, timeout_s in timeouts.items():
+                patch.setattr(constant, timeout_s)
+        yield
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from coordinator import errors
 from coordinator.store import commands, mvcc, port
 from tests.support import etcd_cluster
 
-pytestmark = [pytest.mark.etcd, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = [pytest.mark.etcd, pytest.mark.anyio]
 
 HISTORIES, STEPS = 40, 30
 KEYS = (b"a", b"a/b", b"a/c", b"b", b"\xff", b"k")

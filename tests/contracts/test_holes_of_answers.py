@@ -42,7 +42,6 @@ async def test_a_caller_that_fails_on_its_answer_has_its_command_done_once(
             assert item.version == 1
 
 
-@pytest.mark.usefixtures("patient_store")
 async def test_what_one_member_acknowledged_every_other_reads_at_once(
     side: str, tmp_path: pathlib.Path
 ) -> None:
@@ -89,7 +88,6 @@ async def test_an_error_that_says_that_nothing_was_done_is_true(
             assert isinstance(raised.value, errors.UnknownOutcomeError)
 
 
-@pytest.mark.usefixtures("patient_store")
 async def test_a_value_of_any_size_reaches_every_member_in_one_piece(
     side: str, tmp_path: pathlib.Path
 ) -> None:

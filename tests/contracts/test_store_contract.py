@@ -11,7 +11,7 @@ from coordinator import errors, limits
 from coordinator.store import commands, port
 from tests.contracts import backends
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = pytest.mark.anyio
 WAIT_S = 60.0
 
 

@@ -35,7 +35,7 @@ on_both_stores = pytest.mark.parametrize("system", ["memory", "built-in"], indir
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch, request, patient_client):
+def system(tmp_path, monkeypatch, request):
     monkeypatch.setattr(direct, "STABLE_S", 0.05)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 0.1)
     with direct_world.running(tmp_path, built_in=getattr(request, "param", "") == "built-in") as running:

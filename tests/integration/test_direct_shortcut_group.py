@@ -18,7 +18,7 @@ WRITERS = 4
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch, patient_leader, patient_client):
+def system(tmp_path, monkeypatch):
     """A coordinator beside the Raft leader of three members. `outcomes` lists the results of the shortcut's puts."""
     monkeypatch.setattr(client_calls, "QUORUM_S", direct_world.WITHIN_S)
     with direct_world.running(tmp_path, group=True) as running:

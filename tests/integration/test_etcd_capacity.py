@@ -18,8 +18,6 @@ from coordinator.store.backends.etcd import store as etcd
 from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
-PATIENT = pytest.mark.usefixtures("patient_store")
-PATIENT_COORDINATOR = pytest.mark.usefixtures("patient_store", "patient_leader")
 MIB = 1024 * 1024
 WITHIN_S = 90
 
@@ -67,7 +65,6 @@ async def store(cluster):
         yield opened
 
 
-@PATIENT
 async def test_old_versions_do_not_fill_an_etcd_that_has_no_other_keys(tmp_path):
     with etcd_with_quota(tmp_path, 16 * MIB) as cluster:
         async with await cluster.store("/t") as store:
@@ -77,7 +74,6 @@ async def test_old_versions_do_not_fill_an_etcd_that_has_no_other_keys(tmp_path)
             assert (await store.scan(b"/same", revision=last.revision - 1)).items
 
 
-@PATIENT_COORDINATOR
 async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_when_it_is_full(
     tmp_path, monkeypatch
 ):
@@ -114,7 +110,6 @@ def has_defragmented(cluster):
     return int(cluster.ask("e0", "/v3/maintenance/status")["dbSize"]) < 2 * MIB
 
 
-@PATIENT_COORDINATOR
 async def test_the_quota_of_the_keys_grows_with_that_of_etcd(tmp_path):
     with etcd_with_quota(tmp_path, 4 * limits.ETCD_QUOTA_BYTES) as cluster:
         async with coordinator_on(cluster) as (world, served):
@@ -150,6 +145,7 @@ async def slow_line(cluster, delay_s):
             await asyncio.wait(connections)
 
 
+@pytest.mark.real_timeouts("store", "leader")
 async def test_the_timeouts_and_the_lease_grow_while_etcd_is_slow_and_shrink_afterwards(cluster, monkeypatch):
     delay_s, clock, random = [0.0], etcd_cluster.CLOCK, etcd_cluster.RANDOM
 
@@ -199,7 +195,6 @@ async def next_keys(watch, count):
     return found
 
 
-@PATIENT
 async def test_watches_share_one_stream_and_advance_with_every_write(cluster, store):
     quiet = store.watch(b"/quiet/")
     start = (await quiet.next()).revision + 1
@@ -219,7 +214,6 @@ async def test_watches_share_one_stream_and_advance_with_every_write(cluster, st
         await waiting
 
 
-@PATIENT
 async def test_an_exact_watch_on_the_shared_stream_omits_the_longer_keys(store):
     exact, wide = store.watch(b"/w/a", exact=True), store.watch(b"/w/a")
     for watch in (exact, wide):
@@ -232,7 +226,6 @@ async def test_an_exact_watch_on_the_shared_stream_omits_the_longer_keys(store):
     assert await next_keys(exact, 2) == [b"/w/a", b"/w/a"]
 
 
-@PATIENT
 async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monkeypatch):
     monkeypatch.setattr(limits, "STORE_HISTORY_BYTES", 4000)
     behind, current = store.watch(b"/w/"), store.watch(b"/w/")
@@ -249,7 +242,6 @@ async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monke
     assert not store._watches
 
 
-@PATIENT
 async def test_the_status_reuses_the_count_of_many_keys(store, monkeypatch):
     monkeypatch.setattr(etcd, "MANY_KEYS", 2)
     monkeypatch.setattr(etcd, "RECOUNT_S", 3600.0)
@@ -258,7 +250,6 @@ async def test_the_status_reuses_the_count_of_many_keys(store, monkeypatch):
         assert (status.keys, status.revision) == (count, written.revision)
 
 
-@PATIENT
 @pytest.mark.parametrize("release", etcd_releases.ALL)
 async def test_every_release_reports_its_quota_and_checks_many_conditions_atomically(release, tmp_path):
     cluster = etcd_cluster.Cluster(tmp_path / "etcd")

@@ -15,7 +15,12 @@ from coordinator.store import commands
 from coordinator.store.backends.etcd import store
 from tests.support import etcd_cluster, etcd_releases
 
-pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.etcd,
+    pytest.mark.anyio,
+    pytest.mark.real_timeouts("store"),
+]
 
 
 class Strict:

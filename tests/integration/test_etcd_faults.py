@@ -20,7 +20,6 @@ pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 QUORUM_S = 2.0
 """Within which a store without a majority says so; in addition, what a busy machine needs."""
 SLACK_S = 3.0
-PATIENT = pytest.mark.usefixtures("patient_store")
 """For tests in which every member answers."""
 
 
@@ -76,6 +75,7 @@ async def events(watch: port.Watch, wanted: int, limit_s: float = 60.0) -> list[
     return found
 
 
+@pytest.mark.real_timeouts("store")
 async def test_the_death_of_any_member_loses_nothing_and_a_watch_goes_on(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
@@ -92,6 +92,7 @@ async def test_the_death_of_any_member_loses_nothing_and_a_watch_goes_on(
     watch.close()
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
@@ -105,6 +106,7 @@ async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
     watch.close()
 
 
+@pytest.mark.real_timeouts("store")
 async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_there_is_one(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
@@ -131,6 +133,7 @@ async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_the
     watch.close()
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_write_without_an_answer_is_unknown_and_under_a_request_id_it_is_done_once(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -152,6 +155,7 @@ async def test_a_write_without_an_answer_is_unknown_and_under_a_request_id_it_is
                 assert item is None or item.version == 1
 
 
+@pytest.mark.real_timeouts("store")
 async def test_compacted_under_a_watch_that_was_cut_off_it_begins_anew(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         async with await one.store("/t") as store, await one.store("/t") as other:
@@ -186,6 +190,7 @@ async def _waits(watch: port.Watch) -> bool:
     return True
 
 
+@pytest.mark.real_timeouts("store")
 async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -224,6 +229,7 @@ async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
             assert history_marks.LOST in (await later.status()).alarms
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_token_from_after_the_backup_does_not_hide_that_etcd_was_restored(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -265,6 +271,7 @@ async def until_answered(store: port.Store) -> None:
                 return
 
 
+@pytest.mark.real_timeouts("store")
 async def test_an_emptied_cluster_in_the_place_of_the_known_one_is_refused(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         async with await one.store("/t") as store:
@@ -278,7 +285,6 @@ async def test_an_emptied_cluster_in_the_place_of_the_known_one_is_refused(tmp_p
                 await until_answered(store)
 
 
-@PATIENT
 async def test_out_of_space_is_a_refusal_that_passes(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c", flags=("--quota-backend-bytes", str(2 * 1024 * 1024))) as one:
         async with await one.store("/t") as store:
@@ -306,7 +312,6 @@ async def filled(store: port.Store) -> None:
         await store.commit(put(b"/fill/%d" % number, bytes(200_000)))
 
 
-@PATIENT
 async def test_a_watcher_that_never_reads_disturbs_nobody(store: port.Store) -> None:
     idle, reading = store.watch(b"/w/"), store.watch(b"/w/")
     await idle.next()
@@ -321,7 +326,6 @@ async def test_a_watcher_that_never_reads_disturbs_nobody(store: port.Store) -> 
     reading.close()
 
 
-@PATIENT
 async def test_a_wait_that_is_given_up_loses_nothing(store: port.Store) -> None:
     watch = store.watch(b"/w/")
     await watch.next()
@@ -346,7 +350,6 @@ async def test_a_wait_that_is_given_up_loses_nothing(store: port.Store) -> None:
     watch.close()
 
 
-@PATIENT
 async def test_the_feature_level_in_etcd_rises_on_request_and_every_new_process_follows(
     three: etcd_cluster.Cluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -373,7 +376,6 @@ async def test_the_feature_level_in_etcd_rises_on_request_and_every_new_process_
             await three.store("/rise")
 
 
-@PATIENT
 async def test_a_watch_of_a_history_that_was_replaced_ends(three: etcd_cluster.Cluster) -> None:
     async with await three.store("/ends") as old, await three.store("/ends") as new:
         watch = old.watch(b"/w/")
@@ -383,7 +385,6 @@ async def test_a_watch_of_a_history_that_was_replaced_ends(three: etcd_cluster.C
             await asyncio.wait_for(watch.next(), 60)
 
 
-@PATIENT
 async def test_values_over_the_bound_travel_in_pieces_and_leave_with_their_keys(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
@@ -410,7 +411,6 @@ async def test_values_over_the_bound_travel_in_pieces_and_leave_with_their_keys(
     watch.close()
 
 
-@PATIENT
 async def test_what_nobody_names_any_more_is_swept(three: etcd_cluster.Cluster, store: port.Store) -> None:
     assert isinstance(store, etcd.EtcdStore)
     whole = commands.Txn(success=tuple(commands.put(b"/v/%d" % n, bytes([n]) * 500_000) for n in range(4)))
@@ -430,6 +430,7 @@ async def test_what_nobody_names_any_more_is_swept(three: etcd_cluster.Cluster, 
     assert [len(item.value) for item in (await store.scan(b"/v/")).items] == [500_000] * 4
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c", tls=True) as one:
         async with await one.store("/t") as store:
@@ -443,6 +444,7 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
             await one.store("/t")
 
 
+@pytest.mark.real_timeouts("store")
 async def test_users_are_let_in_by_password_and_a_lost_token_is_fetched_anew(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         etcd_cluster.guard(one, "mic", "s3cret")
@@ -471,7 +473,6 @@ async def test_users_are_let_in_by_password_and_a_lost_token_is_fetched_anew(tmp
         await free.store("/mine", user="mic", password="s3cret")
 
 
-@PATIENT
 async def test_two_systems_never_share_a_prefix(three: etcd_cluster.Cluster) -> None:
     async with await three.store("/shared", "one") as mine:
         with pytest.raises(errors.IdentityError, match="belong to another cluster"):
@@ -487,7 +488,6 @@ async def test_two_systems_never_share_a_prefix(three: etcd_cluster.Cluster) -> 
         await three.store("/foreign")
 
 
-@PATIENT
 async def test_a_history_takes_the_place_of_another_in_one_moment(three: etcd_cluster.Cluster) -> None:
     async with await three.store("/place") as old, await three.store("/place") as new:
         await old.commit(put(b"/k", b"old"))
@@ -503,7 +503,6 @@ async def test_a_history_takes_the_place_of_another_in_one_moment(three: etcd_cl
         assert not (await new.status()).sealed
 
 
-@PATIENT
 async def test_a_restored_store_continues_above_a_revision_and_compacts_the_past(three) -> None:
     above = 10**14
     async with await three.store("/above") as store:
@@ -525,6 +524,5 @@ async def test_a_restored_store_continues_above_a_revision_and_compacts_the_past
         assert (await store.scan(b"/", revision=item.mod_revision)).items == (item,)
 
 
-@PATIENT
 async def test_a_json_parser_that_uses_doubles_reads_new_lease_ids_exactly(store: port.Store) -> None:
     assert all([0 < await store.grant(60) < 10**15 for _ in range(8)])

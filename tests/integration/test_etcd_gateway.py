@@ -16,7 +16,6 @@ from coordinator.store.backends.etcd import access, gateway, messages, status, t
 from tests.support import etcd_cluster, idle_time, mic_world
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
-PATIENT = pytest.mark.usefixtures("patient_store")
 """For tests that count what is sent: a request is repeated if its response is late."""
 
 Reply = Callable[[web.Request], web.Response | None]
@@ -131,7 +130,6 @@ async def txn(through: gateway.Gateway, sending: gateway.RetryMode) -> messages.
     return await through.call(messages.TXN, {"success": []}, messages.Txn, sending)
 
 
-@PATIENT
 async def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
     first, second = Member(broken), Member(good())
     async with cluster(first, second) as through:
@@ -140,7 +138,6 @@ async def test_a_write_that_may_have_been_done_is_not_sent_again() -> None:
     assert (first.count(messages.TXN), second.count(messages.TXN)) == (1, 0)
 
 
-@PATIENT
 @pytest.mark.parametrize("sending", [gateway.RetryMode.READ, gateway.RetryMode.REPEATABLE])
 async def test_an_idempotent_request_is_retried_at_the_next_member(
     sending: gateway.RetryMode,
@@ -151,7 +148,6 @@ async def test_an_idempotent_request_is_retried_at_the_next_member(
     assert (first.count(messages.TXN), second.count(messages.TXN)) == (1, 1)
 
 
-@PATIENT
 async def test_a_write_that_was_certainly_not_done_is_sent_again() -> None:
     first, second = Member(refusal(14, "etcdserver: no leader")), Member(good())
     async with cluster(first, second) as through:
@@ -159,7 +155,6 @@ async def test_a_write_that_was_certainly_not_done_is_sent_again() -> None:
     assert (first.count(messages.TXN), second.count(messages.TXN)) == (1, 1)
 
 
-@PATIENT
 async def test_after_an_unknown_outcome_no_error_claims_that_nothing_was_done() -> None:
     full = refusal(8, "etcdserver: mvcc: database space exceeded")
     first, second = Member(broken), Member(full)
@@ -171,7 +166,6 @@ async def test_after_an_unknown_outcome_no_error_claims_that_nothing_was_done() 
             await txn(through, gateway.RetryMode.REPEATABLE)
 
 
-@PATIENT
 async def test_a_refusal_that_shows_that_an_earlier_try_did_it_is_no_refusal() -> None:
     gone = refusal(5, "etcdserver: requested lease not found")
     async with cluster(Member(broken, gone)) as through:
@@ -194,6 +188,7 @@ async def test_a_refusal_that_shows_that_an_earlier_try_did_it_is_no_refusal() -
             )
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_missing_leader_is_reported_within_two_seconds() -> None:
     nobody = refusal(14, "etcdserver: no leader")
     with idle_time.at_most(2.0 + 2.0):
@@ -209,7 +204,6 @@ class Distant(Member):
         return await super().answer(request)
 
 
-@PATIENT
 async def test_the_last_try_of_a_write_waits_for_the_refusal_of_a_distant_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -221,6 +215,7 @@ async def test_the_last_try_of_a_write_waits_for_the_refusal_of_a_distant_member
             await txn(through, gateway.RetryMode.ONCE)
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_command_waits_longer_for_a_leader_than_mic_may(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway, "CALL_S", 0.0)
     replies = (*[refusal(14, "etcdserver: no leader")] * 3, good())
@@ -232,7 +227,6 @@ async def test_a_command_waits_longer_for_a_leader_than_mic_may(monkeypatch: pyt
         assert (await txn(through, gateway.RetryMode.ONCE)).succeeded
 
 
-@PATIENT
 async def test_a_token_that_is_too_old_is_fetched_anew_and_the_write_sent_again() -> None:
     stale = refusal(16, "etcdserver: invalid auth token")
     member = Member(good(), stale, good(6))
@@ -243,7 +237,6 @@ async def test_a_token_that_is_too_old_is_fetched_anew_and_the_write_sent_again(
     assert member.tokens == ["t1", "t1", "t2"]
 
 
-@PATIENT
 @pytest.mark.parametrize("version", ["3.5.3", "3.4.10", "", "2.3.8"])
 async def test_an_unsupported_version_is_rejected_without_further_requests(version: str) -> None:
     member = Member(good(), version=version)
@@ -253,7 +246,6 @@ async def test_an_unsupported_version_is_rejected_without_further_requests(versi
     assert member.paths == [messages.VERSION]
 
 
-@PATIENT
 async def test_one_member_of_an_unwanted_version_or_another_cluster_is_passed_over() -> None:
     for outsider in (Member(good(), version="3.5.0"), Member(good(), cluster="8")):
         own_member = Member(good(), refusal(14, "etcdserver: no leader"), good(6))
@@ -263,7 +255,6 @@ async def test_one_member_of_an_unwanted_version_or_another_cluster_is_passed_ov
         assert outsider.count(messages.TXN) == 0
 
 
-@PATIENT
 @pytest.mark.parametrize("older", [good(revision=4), good(revision=9, term=1)])
 async def test_an_answer_older_than_one_before_is_the_last(older: Reply) -> None:
     member = Member(good(revision=5, term=2), older, good(revision=50))
@@ -275,6 +266,7 @@ async def test_an_answer_older_than_one_before_is_the_last(older: Reply) -> None
     assert member.count(messages.TXN) == 2
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_server_that_is_not_etcd_is_reported() -> None:
     page: Reply = lambda _: web.Response(text="<html>", status=502)  # noqa: E731
     async with cluster(Member(page)) as through:
@@ -283,6 +275,7 @@ async def test_a_server_that_is_not_etcd_is_reported() -> None:
     assert json.loads(messages.encode({"key": b"a"})) == {"key": "YQ=="}
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_try_that_the_end_of_a_call_cuts_short_hides_no_reason_before_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -295,7 +288,6 @@ async def test_a_try_that_the_end_of_a_call_cuts_short_hides_no_reason_before_it
         assert call.last.message == "no leader yet"
 
 
-@PATIENT
 @pytest.mark.parametrize("refusal_of_a_stream", STALE_STREAM.values(), ids=STALE_STREAM)
 async def test_an_etcd_that_answers_to_tokens_alone_renews_a_lease_after_the_token_has_expired(
     refusal_of_a_stream: dict[str, dict[str, object]],
@@ -312,7 +304,6 @@ async def test_an_etcd_that_answers_to_tokens_alone_renews_a_lease_after_the_tok
     assert member.count(messages.STATUS) == 0
 
 
-@PATIENT
 async def test_a_refusal_in_a_stream_that_had_begun_is_no_lease_without_time() -> None:
     gone = {"error": {"code": 5, "message": "etcdserver: requested lease not found"}}
     async with cluster(Member(lambda _: web.json_response(gone))) as through:
@@ -320,6 +311,7 @@ async def test_a_refusal_in_a_stream_that_had_begun_is_no_lease_without_time() -
             await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.KeepAliveResponse)
 
 
+@pytest.mark.real_timeouts("store")
 async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     member = Guarded(good(), version="3.6.0")
     async with cluster(member, user="mic") as through:
@@ -332,6 +324,7 @@ async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     assert "bytes" not in shown
 
 
+@pytest.mark.real_timeouts("store")
 async def test_a_ca_for_an_etcd_without_tls_is_rejected_immediately() -> None:
     async with cluster(Member(good())) as clear:
         used = access.Access(clear.access.address, trustme.CA().cert_pem.bytes().decode())

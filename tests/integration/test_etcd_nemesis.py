@@ -8,7 +8,12 @@ import pytest
 
 from tests.support import etcd_cluster, etcd_workload
 
-pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.etcd,
+    pytest.mark.anyio,
+    pytest.mark.real_timeouts("store"),
+]
 
 
 async def test_what_clients_see_of_a_disturbed_etcd_is_one_order(tmp_path: pathlib.Path, seed: int) -> None:

@@ -14,7 +14,6 @@ pytestmark = [
     pytest.mark.integration,
     pytest.mark.story,
     pytest.mark.anyio,
-    pytest.mark.usefixtures("patient_store"),
 ]
 
 

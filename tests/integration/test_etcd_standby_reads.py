@@ -128,7 +128,7 @@ def reject_requests_to_the_active(client, patch):
     patch.setattr(client._api, "send", reject)
 
 
-def test_clients_take_turns_at_the_standbys_and_read_their_own_writes(world, monkeypatch, patient_client):
+def test_clients_take_turns_at_the_standbys_and_read_their_own_writes(world, monkeypatch):
     writer, readers = tiercast.Client(retry=60), [tiercast.Client(retry=60) for _ in range(3)]
     writer.put("app/a", "first")
     assert len({standby_of(reader).url for reader in readers}) == 2
@@ -199,6 +199,7 @@ def test_the_server_of_a_standby_exports_the_standbys_metrics(world):
     assert any('tiercast_direct_requests_total{code="ok",operation="kv.get"}' in text for text in texts)
 
 
+@pytest.mark.real_timeouts("client")
 def test_reads_and_watches_continue_when_their_standby_freezes(world):
     client = tiercast.Client(retry=60)
     frozen, watch = standby_of(client), client.watch("app/b")

@@ -20,7 +20,7 @@ from coordinator.trust import authority, peers
 from tests.integration import linkends
 from tests.support import conditions
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("patient_dials")]
+pytestmark = pytest.mark.integration
 
 CLUSTER = names.ClusterId("c1")
 ADDRESS = "127.0.9.1"

@@ -57,7 +57,6 @@ def test_only_an_overloaded_listener_closes_late_connections(monkeypatch, childr
     assert asyncio.run(answered(children)) == served
 
 
-@pytest.mark.usefixtures("patient_dials")
 def test_a_rejected_child_learns_that_the_parent_is_busy(monkeypatch):
     take = handshake_queue.HandshakeQueue.take
 

@@ -24,7 +24,7 @@ from coordinator.store import commands
 from coordinator.store.backends.raft import member
 from tests.support import builders, conditions, loop_disk, mic_world, store_writer
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.real_timeouts("store")]
 
 DAMAGES = 24  # per file
 LAST = 60

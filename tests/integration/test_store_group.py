@@ -15,7 +15,7 @@ from coordinator.store import commands, port
 from coordinator.store.backends.raft import client_calls, core, member, transport
 from tests.support import conditions, idle_time, store_group
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
 TRIES = 5
 """A pause of the machine that outlasts an election changes the leader, but not this many times in a row."""

@@ -10,7 +10,7 @@ from coordinator.store.backends import raft
 from coordinator.store.backends.raft import forwarding
 from tests.support import conditions, store_group
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
 
 async def test_member_that_sends_all_commands_eventually_becomes_the_leader(

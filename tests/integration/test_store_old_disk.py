@@ -10,7 +10,7 @@ from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import files, journal
 from tests.support import conditions, store_disk, store_group
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
 
 async def started(base: pathlib.Path) -> store_group.Group:

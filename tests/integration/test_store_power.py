@@ -17,7 +17,7 @@ from coordinator.store import commands
 from coordinator.store.backends import raft
 from tests.support import conditions, loop_disk, store_writer
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.real_timeouts("store")]
 
 ROUNDS = 10
 ACKNOWLEDGED_PER_ROUND = 400

@@ -8,7 +8,7 @@ from coordinator.store import commands
 from coordinator.store.backends.raft import liveness
 from tests.support import mic_world, store_group
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.usefixtures("patient_store")]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 SERVERS = {f"token/{name}/127.0.0.1": names.ServerId(name) for name in ("c1", "c2", "c3")}
 KEY = b"/kv/a"
 

@@ -21,7 +21,6 @@ from coordinator.trust import authority, tls
 from tests.security import cluster, test_store_hostile_peers
 from tests.support import conditions
 
-pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.6"
 WAIT_S = 60.0
 WALL = clock.SystemClock().wall()

@@ -18,7 +18,7 @@ V = base.Verb
 
 
 @pytest.fixture
-def system(tmp_path, patient_client):
+def system(tmp_path):
     with direct_world.running(tmp_path) as running:
         yield running
 

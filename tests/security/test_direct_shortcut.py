@@ -20,7 +20,7 @@ V = base.Verb
 
 
 @pytest.fixture
-def system(tmp_path, monkeypatch, patient_leader):
+def system(tmp_path, monkeypatch):
     """A coordinator on the built-in store. `handled` lists the requests that have reached the ordinary handler."""
     handled, respond = [], leader.Leader.respond
 

@@ -17,7 +17,7 @@ V = base.Verb
 
 
 @pytest.fixture
-async def served(tmp_path, monkeypatch, patient_store, patient_leader):
+async def served(tmp_path, monkeypatch):
     """Yield a coordinator on three members, a function that sends it a request, and the keys read from a quorum."""
     group, world, reads = store_group.Group(tmp_path), people_world.World(), []
     await group.make()

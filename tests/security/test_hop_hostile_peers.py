@@ -24,7 +24,6 @@ from nodeagent.servershell import core
 from tests.security import cluster
 from tests.support import conditions, idle_time
 
-pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.1"
 CLOSED_S = 10.0
 HANGS_S = 60.0

@@ -13,7 +13,7 @@ from coordinator.host import clock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("patient_dials")]
+pytestmark = pytest.mark.anyio
 ADDRESS = "127.0.9.7"
 CLUSTER = names.ClusterId("c1")
 CLOCK = clock.SystemClock()

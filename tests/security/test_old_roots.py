@@ -28,7 +28,6 @@ from coordinator.trust import authority, certificates, signing
 from tests.security import test_store_hostile_peers
 from tests.support import conditions, mic_world
 
-pytestmark = pytest.mark.usefixtures("patient_dials")
 ADDRESS = "127.0.88.5"
 WAIT_S = 60.0
 WALL = clock.SystemClock().wall()
