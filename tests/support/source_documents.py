@@ -33,14 +33,19 @@ structure: {hq: {hq1: [mic1, dc1, ws1, ic1]}}
 """
 
 
+def parse(text: str) -> Any:
+    """Parse YAML with libyaml, because thousands of tests start from the same texts and PyYAML's own parser is slow."""
+    return yaml.load(text, yaml.CSafeLoader)
+
+
 def data(*changes: Any) -> dict[str, Any]:
     """The document with changes merged over it. A change is plain data or YAML."""
-    return changed(yaml.safe_load(TEXT), *changes)
+    return changed(parse(TEXT), *changes)
 
 
 def changed(whole: dict[str, Any], *changes: Any) -> dict[str, Any]:
     for change in changes:
-        whole = expansion.merge_params(whole, yaml.safe_load(change) if isinstance(change, str) else change)
+        whole = expansion.merge_params(whole, parse(change) if isinstance(change, str) else change)
     return whole
 
 

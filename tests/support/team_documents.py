@@ -2,8 +2,6 @@
 
 import json
 
-import yaml
-
 from coordinator.config import expansion, findings
 from tests.support import source_documents
 
@@ -37,7 +35,7 @@ TEMPLATES = (*SECTION, "templates")
 
 
 def data(*changes):
-    return source_documents.changed(yaml.safe_load(TEXT), *changes)
+    return source_documents.changed(source_documents.parse(TEXT), *changes)
 
 
 def files(*changes):
@@ -69,16 +67,16 @@ def only_error(*changes) -> findings.Finding:
 
 def section(text):
     """Return a change of the section of the signs."""
-    return {"applications": {"signs": yaml.safe_load(text)}}
+    return {"applications": {"signs": source_documents.parse(text)}}
 
 
 def templates(text):
-    return {"applications": {"signs": {"templates": yaml.safe_load(text)}}}
+    return {"applications": {"signs": {"templates": source_documents.parse(text)}}}
 
 
 def params(text):
-    return {"applications": {"signs": {"templates": {"signs": {"params": yaml.safe_load(text)}}}}}
+    return {"applications": {"signs": {"templates": {"signs": {"params": source_documents.parse(text)}}}}}
 
 
 def branch_roles(text):
-    return {"site_templates": {"branch": {"roles": yaml.safe_load(text)}}}
+    return {"site_templates": {"branch": {"roles": source_documents.parse(text)}}}
