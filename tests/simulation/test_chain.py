@@ -1,16 +1,12 @@
 """The promises hold in the simulation of a chain, and the simulation is able to show when they do not."""
 
-import json
-import pathlib
 import subprocess
 import sys
 
 import pytest
 
-from tests.simulation.chain import records, registry, scenario, shrink
+from tests.simulation.chain import command_runs, records, registry, scenario, shrink
 
-ROOT = pathlib.Path(__file__).parents[2]
-STORIES = ROOT / "tests/simulation/chain/stories"
 QUICK_STORIES = (
     "offline_boot",
     "urgent_standby_for_a_staged_group",
@@ -24,38 +20,18 @@ QUICK_STORIES = (
 QUICK_BUGS = ("unconfirmed_change_stays", "workers_run_the_active_revision", "empty_instance_becomes_active")
 
 
-def simulate(*arguments):
-    """Run the simulation in an interpreter of its own, because it replaces the clock and the sockets."""
-    command = [sys.executable, "-m", "tests.simulation.chain", "--json", *map(str, arguments)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.stdout, done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
-
-
-def broken(outcomes):
-    return [f"{one['name']}: {one['problem']}\n{one['scenario']}" for one in outcomes if one["promise"]]
-
-
-def expect_kept(outcomes):
-    if problems := broken(outcomes):
-        pytest.fail("\n\n".join(problems), pytrace=False)
-
-
-def expect_found(outcomes, bugs):
-    assert [one["name"] for one in outcomes] == list(bugs)
-    assert [(one["name"], one["problem"]) for one in outcomes if one["promise"] in {"", "error"}] == []
-
-
 def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
-    first, second, again = outcomes = simulate(17, 18, 17)
-    expect_kept(outcomes)
+    first, second, again = outcomes = command_runs.simulate(17, 18, 17)
+    command_runs.expect_kept(outcomes)
     assert first["digest"] == again["digest"] != second["digest"]
 
 
 def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
-    outcomes = simulate("--plant", "own", *(STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS)
-    expect_kept(outcomes[: len(QUICK_STORIES)])
-    expect_found(outcomes[len(QUICK_STORIES) :], QUICK_BUGS)
+    outcomes = command_runs.simulate(
+        "--plant", "own", *(command_runs.STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS
+    )
+    command_runs.expect_kept(outcomes[: len(QUICK_STORIES)])
+    command_runs.expect_found(outcomes[len(QUICK_STORIES) :], QUICK_BUGS)
 
 
 def test_each_search_draws_a_new_seed_although_the_random_numbers_are_simulated():
@@ -63,7 +39,9 @@ def test_each_search_draws_a_new_seed_although_the_random_numbers_are_simulated(
         "from tests.simulation.linux import standard_library; standard_library.install(); "
         "from tests.support import seeds; import os; os.write(1, repr((seeds.draw(), seeds.draw())).encode())"
     )
-    first, second = (subprocess.check_output([sys.executable, "-c", script], cwd=ROOT) for _ in range(2))
+    first, second = (
+        subprocess.check_output([sys.executable, "-c", script], cwd=command_runs.ROOT) for _ in range(2)
+    )
     assert first != second
 
 
@@ -96,6 +74,6 @@ def test_a_failure_is_credited_only_to_a_planted_bug_that_causes_it_alone(needed
 def test_the_checker_imports_nothing_from_the_product():
     script = "import sys, tests.simulation.chain.promises.status; print(*sys.modules)"
     loaded = subprocess.run(
-        [sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
+        [sys.executable, "-c", script], cwd=command_runs.ROOT, capture_output=True, text=True, check=True
     )
     assert not {name.partition(".")[0] for name in loaded.stdout.split()} & {"coordinator", "nodeagent"}

@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.simulation import test_chain
-from tests.simulation.chain import planted
+from tests.simulation.chain import command_runs, planted
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
@@ -13,14 +12,14 @@ PARTS = 4
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_the_promises_hold_in_every_story(part):
-    stories = sorted(test_chain.STORIES.iterdir())[part::PARTS]
-    outcomes = test_chain.simulate(*stories)
-    test_chain.expect_kept(outcomes)
+    stories = sorted(command_runs.STORIES.iterdir())[part::PARTS]
+    outcomes = command_runs.simulate(*stories)
+    command_runs.expect_kept(outcomes)
     assert len(outcomes) == len(stories)
 
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_the_steps_of_every_bug_break_a_promise_only_if_the_bug_is_planted(part):
     bugs = list(planted.BUGS)[part::PARTS]
-    test_chain.expect_found(test_chain.simulate("--plant", "own", *bugs), bugs)
-    test_chain.expect_kept(test_chain.simulate(*bugs))
+    command_runs.expect_found(command_runs.simulate("--plant", "own", *bugs), bugs)
+    command_runs.expect_kept(command_runs.simulate(*bugs))

@@ -2,7 +2,7 @@
 
 import pathlib
 
-from tests.simulation import test_chain
+from tests.simulation.chain import command_runs
 from tests.soak import rounds
 
 ROUND_CPU_S = 600  # a round forgets what earlier rounds have covered, so it must not be short
@@ -10,7 +10,7 @@ SEEDS = 1000  # between the first seeds of two rounds
 
 
 def play(seed: int, _base: pathlib.Path) -> rounds.Round:
-    (progress,) = test_chain.simulate((seed - 1) * SEEDS, "--search", ROUND_CPU_S, "--shrink")
+    (progress,) = command_runs.simulate((seed - 1) * SEEDS, "--search", ROUND_CPU_S, "--shrink")
     counts = {
         "chains": progress["chains"],
         "sequences": progress["sequences"],
