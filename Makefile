@@ -4,15 +4,19 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo dist docs check test test-system soak lint packages lock clean
+.PHONY: help demo dist docs test test-slow test-system soak lint packages lock clean
 
 PYTHON ?= python3
 # Only the command line sets VERSION, because many environments have a variable of this name.
 VERSION :=
 BIN := .venv/bin
 PYTEST := $(BIN)/pytest --continue-on-collection-errors --dist loadscope
+QUICK := --files quick -m "not system"
+# One worker for each core, up to a limit, because every worker imports all selected tests.
+WORKERS := $(shell cores=$$(nproc); echo $$((cores < 6 ? cores : 6)))
 INSTALLED := .venv/.installed
 COMPILED := .venv/.compiled
+COMPILED_QUICK := .venv/.compiled-quick
 unexport PYTHONDONTWRITEBYTECODE  # the tests load the same modules thousands of times
 PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
@@ -20,8 +24,8 @@ help:
 	@echo "make demo         Run two sites on this machine: apply a change, disconnect a site and let it catch up"
 	@echo "make dist         Build the release archive in dist/; INTERPRETER, PYTHONS, ARCHITECTURES and VERSION change what it contains"
 	@echo "make docs         Build the manual as a site with search in build/docs"
-	@echo "make check        Run the static checks and the fastest test suites"
-	@echo "make test         Run the static checks, the in-process tests and a system on loopback; needs no root"
+	@echo "make test         Run the static checks and the quick tests in about three minutes; needs no root"
+	@echo "make test-slow    Run the slow tests that need neither root nor system packages"
 	@echo "make test-system  Run all other deterministic tests; as root, install the packages of packages.txt first"
 	@echo "make soak         Run a random search or a measurement with SOAK=\"SUITE SECONDS\", or list the suites"
 	@echo "make lint         Run only the static checks: ruff, mypy and lint-imports"
@@ -40,15 +44,21 @@ docs: $(INSTALLED)
 	@$(BIN)/python -m distribution.manual build/docs
 	@echo "built build/docs; to read it with search, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs"
 
-check: lint
-	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy
+# The static checks run beside the tests and report last, so that one run shows every problem.
+test:
+	@echo "make test takes up to three minutes on two idle cores, once the packages are installed"
+	@$(MAKE) --silent $(INSTALLED)
+	@report=$$(mktemp); trap 'rm -f "$$report"' EXIT; \
+	$(MAKE) --no-print-directory lint >"$$report" 2>&1 & \
+	$(MAKE) --silent $(COMPILED_QUICK); \
+	failed=0; $(PYTEST) --numprocesses $(WORKERS) $(QUICK) || failed=1; \
+	wait $$! || failed=1; cat "$$report"; \
+	[ $$failed = 0 ] || { echo "a test or a static check failed; see above" >&2; exit 1; }; \
+	echo "the tests and the static checks passed; make test-slow and make test-system run the other tests"
 
-# The tests run even if a static check fails, so that one run shows every problem.
-test: $(INSTALLED)
-	@$(MAKE) --silent $(COMPILED) & \
-	checks=0; $(MAKE) --no-print-directory lint || checks=1; wait; \
-	$(PYTEST) --numprocesses 3 -m "not system" || exit 1; \
-	[ $$checks = 0 ] || { echo "the tests passed, but a static check above failed" >&2; exit 1; }
+# Some of these tests wait for real connections, so there is one more worker.
+test-slow: $(INSTALLED)
+	@$(PYTEST) --numprocesses $$(($(WORKERS) + 1)) --files slow -m "not system"
 
 # System tests spend more time waiting than computing, so there are more workers than cores.
 test-system: packages $(COMPILED)
@@ -85,6 +95,10 @@ $(INSTALLED): requirements.lock pyproject.toml
 # The test modules are compiled once for all workers. The tests themselves report a module that cannot be imported.
 $(COMPILED): $(INSTALLED)
 	@$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 || true
+	@touch $@
+
+$(COMPILED_QUICK): $(INSTALLED)
+	@$(BIN)/pytest --collect-only --quiet $(QUICK) >/dev/null 2>&1 || true
 	@touch $@
 
 packages:

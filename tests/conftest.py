@@ -64,7 +64,13 @@ PROGRAMS_OF_MARKER = {
     "alertmanager": ("prometheus-alertmanager",),
 }
 ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
-"""The files of the suite `integration` that `make test` runs."""
+"""The files of the suite `integration` whose tests are not all system tests."""
+SLOW = tuple(
+    f"tests/{line}"
+    for line in pathlib.Path(__file__).with_name("slow.txt").read_text(encoding="utf-8").splitlines()
+    if line and not line.startswith("#")
+)
+"""The files and folders that `make test-slow` runs instead of `make test`."""
 ON_REAL_CLOCK = ("contracts", "security", "integration")
 """The suites in which a stall of a busy machine could trigger a timeout of the product."""
 LONG_TIMEOUTS_S = {
@@ -137,7 +143,7 @@ class SuiteTable:
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("seconds per suite")
-        for suite in SUITE_TIMEOUT_S:
+        for suite in filter(self.tests.get, SUITE_TIMEOUT_S):
             terminalreporter.write_line(
                 f"{suite:<12} {self.tests[suite]:>5} tests {self.seconds[suite]:>7.1f} s"
             )
@@ -147,6 +153,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     text = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
     parser.addoption("--seed", type=int, default=SEED, help=text)
     parser.addoption("--soak", action="store_true", help="also run the tests that are marked `soak`")
+    text = "collect only the files of `make test` (quick) or of `make test-slow` (slow); see tests/slow.txt"
+    parser.addoption("--files", choices=("quick", "slow"), help=text)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -188,10 +196,24 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def is_system_file(file: str) -> bool:
+    """Whether a file starts real servers and is not in `ON_LOOPBACK`."""
+    suite = suite_of(file)
+    return suite == "released" or (suite == MACHINE and pathlib.PurePosixPath(file).name not in ON_LOOPBACK)
+
+
+def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) -> bool | None:
+    """Apply `--files` before the import of a file, because importing every file takes a minute in a fresh clone."""
+    if config.option.files is None or not collection_path.match("test_*.py"):
+        return None
+    file = collection_path.relative_to(config.rootpath).as_posix()
+    speed = "slow" if file.startswith(SLOW) else "quick"
+    return True if is_system_file(file) or speed != config.option.files else None
+
+
 def is_system_test(item: pytest.Item) -> bool:
-    """Whether a test needs root or a system package, or starts real servers outside the files in `ON_LOOPBACK`."""
-    suite = suite_of(item.nodeid)
-    if suite == "released" or (suite == MACHINE and item.path.name not in ON_LOOPBACK):
+    """Whether a test needs root or a system package, or stands in a file of system tests."""
+    if is_system_file(file_of(item)):
         return True
     return any(item.get_closest_marker(marker) for marker in ("root", *PROGRAMS_OF_MARKER))
 

@@ -1,4 +1,4 @@
-# Runs the README's test command. The system tests need root and network namespaces; `.ci/run` includes them.
+# Runs every test that needs no root. The system tests need root and network namespaces; `.ci/run` includes them.
 name: test
 
 on:
@@ -21,4 +21,4 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: make test
+      - run: make --keep-going test test-slow

@@ -69,6 +69,12 @@ def test_every_test_stands_in_a_suite() -> None:
     assert not outside
 
 
+def test_every_entry_in_the_list_of_slow_tests_selects_a_file() -> None:
+    files = [path.relative_to(tree.ROOT).as_posix() for path in (tree.ROOT / "tests").rglob("test_*.py")]
+    selectable = [file for file in files if not conftest.is_system_file(file)]
+    assert [entry for entry in conftest.SLOW if not any(file.startswith(entry) for file in selectable)] == []
+
+
 def test_no_two_test_files_share_a_name() -> None:
     names = [path.name for path in (tree.ROOT / "tests").rglob("test_*.py")]
     assert sorted(names) == sorted(set(names))
