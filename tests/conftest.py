@@ -5,11 +5,14 @@ Law: in CI nothing is left out (a skipped test is a failure), and nothing is ran
 """
 
 import collections
+import functools
 import gc
+import importlib.metadata
 import os
 import pathlib
 import shutil
 import signal
+import sys
 from collections.abc import Generator, Iterator
 
 import hypothesis
@@ -285,6 +288,20 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 def anyio_backend() -> str:
     """Tests marked `anyio` run on asyncio, as the product does."""
     return "asyncio"
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cached_entry_points() -> Iterator[None]:
+    """Read the metadata of the installed packages once instead of for every command, unless a test changes `sys.path`."""
+    read, usual_path = importlib.metadata.entry_points, list(sys.path)
+    cached = functools.cache(read)
+
+    def entry_points(**selection: str) -> object:
+        return (cached if sys.path == usual_path else read)(**selection)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(importlib.metadata, "entry_points", entry_points)
+        yield
 
 
 @pytest.fixture(autouse=True)
