@@ -28,7 +28,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.host import logs
 from coordinator.propagation.protocol import messages, packing, wire
-from coordinator.support import rate_limit, redaction
+from coordinator.support import connection_errors, rate_limit, redaction
 from coordinator.trust import peers
 
 # asyncio gives each of its own TLS connections, such as those of joining machines, a read buffer of 256 KiB.
@@ -152,6 +152,8 @@ class Link(asyncio.Protocol):
     """A connection between a parent and a child that carries frames. It starts to operate when the handshake is
     complete.
     """
+
+    listener_kind = connection_errors.Listener.HOP
 
     __slots__ = (
         "_abort_timer",

@@ -23,7 +23,7 @@ from typing import Protocol
 from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, ticks, unix_socket
-from coordinator.support import redaction
+from coordinator.support import connection_errors, redaction
 from coordinator.trust import connection_limit
 
 ACCEPT_RETRY_S = 0.1
@@ -192,6 +192,9 @@ class Server:
     def _on_done(self, ticket: int, task: asyncio.Task[None]) -> None:
         self._unknown.unregister(ticket)
         self._handlers.discard(task)
+        connection_errors.report_task(
+            connection_errors.Listener.LOCAL if self._path else connection_errors.Listener.HOP, task
+        )
 
     def _log_full(self) -> None:
         if not self._full:

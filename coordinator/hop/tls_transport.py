@@ -21,7 +21,7 @@ import typing
 import weakref
 
 from coordinator.hop import handshake_queue, tls_session
-from coordinator.support import tcp
+from coordinator.support import connection_errors, tcp
 from coordinator.trust import connection_limit
 
 SLICE_S = 0.01  # how long handshakes are computed before the event loop serves the other connections
@@ -206,6 +206,10 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         if self._is_connected:
             self._above.resume_writing()
 
+    @property
+    def listener_kind(self) -> connection_errors.Listener:
+        return connection_errors.listener_of(self._above)
+
     def _fail(self, problem: Exception) -> None:
         self._problem = problem
         self.abort()
@@ -251,6 +255,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         try:
             self._receive(data)
         except Exception as problem:
+            connection_errors.count(self.listener_kind, problem)
             self._fail(problem)  # as the event loop does if a protocol raises an exception
             raise
         self._has_sent = self._has_sent or bool(self._session.unsent)

@@ -7,10 +7,14 @@ Tiercast behaves the same with both loops. They differ only in the CPU time that
 import asyncio
 import gc
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import anyio
 
-from coordinator.support import syscalls
+from coordinator.host import logs
+from coordinator.support import connection_errors, syscalls
+
+_LOG = logs.Log("connections")
 
 COLLECT_AFTER = 20_000
 """The number of new objects after which the garbage collector runs. Decoding the combined acks of a large site
@@ -45,4 +49,20 @@ def tune_garbage_collection() -> None:
 def run(main: Callable[[], Awaitable[None]]) -> None:
     """Run the event loop until `main` returns. Exceptions from `main` propagate."""
     tune_garbage_collection()
-    anyio.run(main, backend_options={"loop_factory": factory()})
+
+    async def run_with_handler() -> None:
+        asyncio.get_running_loop().set_exception_handler(handle_exception)
+        await main()
+
+    anyio.run(run_with_handler, backend_options={"loop_factory": factory()})
+
+
+def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an exception that has reached the event loop, and count it if it comes from a connection."""
+    error, listener = context.get("exception"), context.get(connection_errors.LISTENER)
+    if error is None or not (listener or "protocol" in context):
+        loop.default_exception_handler(context)
+        return
+    listener = listener or connection_errors.listener_of(context["protocol"])
+    connection_errors.count(listener, error)
+    _LOG.failed("unexpected error in a connection", error, listener=listener)

@@ -67,11 +67,20 @@ class Log:
 
     def crashed(self, phrase: str, **facts: Fact) -> None:
         """Log an error together with the stack of the exception that is currently being handled."""
-        self._write(logging.ERROR, phrase, facts, exception=True)
+        self._write(logging.ERROR, phrase, facts, sys.exception())
 
-    def _write(self, level: int, phrase: str, facts: dict[str, Fact], *, exception: bool = False) -> None:
+    def failed(self, phrase: str, error: BaseException, **facts: Fact) -> None:
+        """Log an error together with the stack of an exception that was caught elsewhere."""
+        self._write(logging.ERROR, phrase, facts, error)
+
+    def _write(
+        self, level: int, phrase: str, facts: dict[str, Fact], error: BaseException | None = None
+    ) -> None:
         if self._logger.isEnabledFor(level):
-            logger, failure = self._logger, sys.exc_info() if exception else None
+            logger, failure = (
+                self._logger,
+                None if error is None else (type(error), error, error.__traceback__),
+            )
             extra = {_FACTS: self._facts | facts}
             # `Logger.log` would also search the stack for the caller, which no line shows.
             logger.handle(logger.makeRecord(logger.name, level, "", 0, "%s", (phrase,), failure, extra=extra))

@@ -45,7 +45,7 @@ from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
-from coordinator.support import redaction
+from coordinator.support import connection_errors, redaction
 
 RETIRE_CHECK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
@@ -333,7 +333,8 @@ class Mic:
             written = await self.write_keys(operations.KV_WRITE.decode_request(data))
         except errors.TiercastError as error:
             return operations.failure(error)
-        except Exception:  # noqa: BLE001 one bad request must not end MIC
+        except Exception as error:  # noqa: BLE001 one bad request must not end MIC
+            connection_errors.count(connection_errors.Listener.HOP, error)
             _LOG.crashed("request failed", verb=operations.KV_WRITE.name)
             return errors.TiercastError.code, b""
         return "", operations.KV_WRITE.encode_response(written)
@@ -360,7 +361,8 @@ class Mic:
             )
         except errors.TiercastError as error:
             problem = drafts.problem(error)
-        except Exception:  # noqa: BLE001 one bad request must not end MIC
+        except Exception as error:  # noqa: BLE001 one bad request must not end MIC
+            connection_errors.count(connection_errors.Listener.HOP, error)
             _LOG.crashed("request failed", verb=verb[:64])
             problem = base.Problem(
                 "internal",

@@ -132,7 +132,7 @@ class Shell:
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
         self._papers = status.CertificateInfo()
         self._downloads = events.Downloads({})
-        self._is_socket_crowded = False
+        self._is_socket_crowded, self._listener_warning = False, ("", "")
         self._now = 0.0
 
     # --- state -----------------------------------------------------------------------------------------------------
@@ -246,6 +246,11 @@ class Shell:
     def set_socket_crowded(self, is_crowded: bool) -> tuple[Output, ...]:
         """Record whether the local socket is close to its limit of connections, and send the resulting ack."""
         self._is_socket_crowded = is_crowded
+        return self._send_ack_if_changed()
+
+    def set_listener_warning(self, warning: tuple[str, str]) -> tuple[Output, ...]:
+        """Record the code and the message of a warning about the agent's listeners, and send the resulting ack."""
+        self._listener_warning = warning
         return self._send_ack_if_changed()
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -616,6 +621,7 @@ class Shell:
                 self._papers,
                 stale=is_stale,
                 is_socket_crowded=self._is_socket_crowded,
+                of_listeners=self._listener_warning,
             ),
             issuer=self._papers.issuer,
             downloads=self._downloads.roles,

@@ -40,12 +40,15 @@ class Listeners:
         self,
         listen: Callable[[str], Awaitable[former_addresses.Listener]],
         wanted: Callable[[], tuple[str, ...]],
+        on_problem: Callable[[str], None] = lambda _problem: None,
     ) -> None:
         """Create the set of listeners. `listen` opens a listener at an address, or raises `TiercastError`. `wanted`
-        returns the addresses to listen at, with the server's current address first.
+        returns the addresses to listen at, with the server's current address first. `on_problem` receives the
+        reason why the current address cannot be used, or an empty string.
         """
         self._listen = listen
         self._desired = wanted
+        self._on_problem = on_problem
         self._open: dict[str, former_addresses.Listener] = {}
         self._followed: tuple[str, ...] = ()
         self._changed = anyio.Event()
@@ -83,7 +86,10 @@ class Listeners:
                     self._report(address, problem, former=address != wanted[0])
         for address in [address for address in self._open if address not in wanted]:
             await self._open.pop(address).close("the server no longer uses this address")
-        return all(address in self._open for address in wanted[:1])
+        is_listening = all(address in self._open for address in wanted[:1])
+        if is_listening:
+            self._on_problem("")
+        return is_listening
 
     def _report(self, address: str, problem: Exception, *, former: bool) -> None:
         facts = {"address": address, "port": limits.PORT_SHELL, "reason": redaction.reason(problem)}
@@ -91,3 +97,4 @@ class Listeners:
             _LOG.info("cannot listen on a former address", **facts)
         else:
             _LOG.warning("cannot listen", **facts)
+            self._on_problem(f"the server agent accepts no connections from other servers: {facts['reason']}")

@@ -37,7 +37,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.transfer import encoding
-from coordinator.support import atomic_file, machine_facts, measurements, redaction
+from coordinator.support import atomic_file, connection_errors, machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -58,7 +58,7 @@ from nodeagent.servershell.downloads import (
     site_revision,
 )
 from nodeagent.servershell.local import local_keys, local_view, local_writes, restart_notice, view_socket
-from nodeagent.servershell.monitoring import machine_probe, own_metrics, role_metrics, timed
+from nodeagent.servershell.monitoring import listener_warning, machine_probe, own_metrics, role_metrics, timed
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import on_demand
@@ -211,7 +211,6 @@ class ServerShell:
         self._set_up_streams()
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
-        self._listeners = listeners.Listeners(self._listen_at, self._addresses)
         self._orders: dict[names.NodeName, anyio.Lock] = {}
 
     def _create_service_directory(self) -> on_demand.LazyServiceDirectory:
@@ -270,6 +269,7 @@ class ServerShell:
                 self._start_key_tasks(tasks)
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
+                tasks.start_soon(self._listener_warning.run)
                 tasks.start_soon(self._renewing.run)
                 tasks.start_soon(self._probation.run, self.machine.subscriber, self._env.ground.clock)
                 tasks.start_soon(self._exec.run)
@@ -321,7 +321,8 @@ class ServerShell:
     def _start_key_tasks(self, tasks: anyio.abc.TaskGroup) -> None:
         tasks.start_soon(self._keys.run)
         tasks.start_soon(self._writes.run)
-        tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket))
+        on_problem = functools.partial(self._listener_warning.set_problem, "keys")
+        tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket), on_problem)
 
     async def _upgrade(self) -> None:
         if self._upgrader is not None:
@@ -403,6 +404,7 @@ class ServerShell:
             *own_metrics.metric_families(now, histories, machine_),
             *machine_facts.metric_families([({}, facts)]),
             *self._window.metrics(),
+            *own_metrics.connection_error_metrics(connection_errors.tally().total, machine_),
             *await role_metrics.read(self._layout),
         )
 
@@ -417,6 +419,17 @@ class ServerShell:
         until = self.machine.status(clock.monotonic()).certificate_until
         self._writes.notify()  # each new leader asks for the facts
         return msgspec.structs.replace(facts, certificate_until=until, outbox=await self._writes.backlog())
+
+    @functools.cached_property
+    def _listeners(self) -> listeners.Listeners:
+        on_problem = functools.partial(self._listener_warning.set_problem, "port")
+        return listeners.Listeners(self._listen_at, self._addresses, on_problem)
+
+    @functools.cached_property
+    def _listener_warning(self) -> listener_warning.ListenerWarning:
+        return listener_warning.ListenerWarning(
+            lambda warning: self.driver.act(self.machine.set_listener_warning(warning))
+        )
 
     @functools.cached_property
     def _cpu_times(self) -> machine_probe.CpuTimes:

@@ -23,6 +23,7 @@ from coordinator.api.direct import backend, outgoing
 from coordinator.api.etcd import budgets
 from coordinator.apitypes import base, frames, kv
 from coordinator.host import logs
+from coordinator.support import connection_errors
 
 CALLS = 128  # in progress on one connection, without streams and waits
 CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls
@@ -58,6 +59,8 @@ class _Window:
 
 class Session(asyncio.Protocol):
     """The coordinator's end of a direct connection."""
+
+    listener_kind = connection_errors.Listener.DIRECT
 
     def __init__(
         self,
@@ -242,7 +245,8 @@ class Session(asyncio.Protocol):
                 assert self._shortcut is not None
                 self._shortcut.refund()
                 self._start_call(request, is_doubtful=revision is None)
-        except Exception:  # noqa: BLE001 as above
+        except Exception as error:  # noqa: BLE001 as above
+            connection_errors.count(connection_errors.Listener.DIRECT, error)
             _LOG.crashed("request failed", verb=request.verb)
             self._loop.call_soon(self._transport.abort)
 
@@ -291,7 +295,8 @@ class Session(asyncio.Protocol):
                 response = frames.Response(number, "", body)
         except errors.TiercastError as error:
             response = _error_response(number, _to_unknown_outcome(error) if is_doubtful else error)
-        except Exception:  # noqa: BLE001 one bad request must not end the coordinator
+        except Exception as error:  # noqa: BLE001 one bad request must not end the coordinator
+            connection_errors.count(connection_errors.Listener.DIRECT, error)
             _LOG.crashed("request failed", verb=request.verb)
             text = "the coordinator had an internal error while handling this request"
             response = _error_response(number, errors.TiercastError(text, hint="see the coordinator's log"))

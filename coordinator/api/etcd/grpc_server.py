@@ -18,6 +18,7 @@ from google.protobuf import message as protobuf
 
 from coordinator import errors, limits
 from coordinator.api.etcd import budgets, http2, http2_headers, http2_server, refusals
+from coordinator.support import connection_errors
 
 REQUEST_BYTES: Final = 2 * limits.KV_TXN_BYTES
 DETAIL_CHARACTERS: Final = 1000  # percent-encoding can make them twelve times as long
@@ -108,7 +109,9 @@ class Call(http2_server.Exchange):
             with contextlib.suppress(ConnectionError):
                 await self.drain()
             self.reject(error)
-        except Exception:  # noqa: BLE001 the handler has logged it, and a client never sees a stack trace
+        except Exception as error:  # noqa: BLE001 a client never sees a stack trace
+            if not isinstance(error, ConnectionError):  # the client is gone
+                connection_errors.report(connection_errors.Listener.ETCD, error)
             if not self.stream.unsent:
                 self.reject(refusals.etcd_error(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
         finally:

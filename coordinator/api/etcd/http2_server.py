@@ -25,7 +25,7 @@ from coordinator import errors, limits
 from coordinator.api.etcd import budgets, client_certificates, http2, logins, responders
 from coordinator.api.http import connections
 from coordinator.hop import tls_transport
-from coordinator.support import tcp
+from coordinator.support import connection_errors, tcp
 
 CLOSE_S: Final = 0.2  # for the client to read the last responses
 CHECK_S: Final = 2.0  # between two checks for progress
@@ -105,6 +105,8 @@ class Server:
 
 class Connection(asyncio.Protocol):
     """One client's connection after its TLS handshake. It implements `http2.StreamCallbacks`."""
+
+    listener_kind = connection_errors.Listener.ETCD
 
     def __init__(self, server: Server, client: connections.ClientConnection) -> None:
         self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
@@ -303,6 +305,8 @@ class Exchange(responders.Responder):
             if not self._is_over:
                 self._task = self.connection.server.calls[self]
                 await self.serve()
+        except Exception as error:  # noqa: BLE001 nothing awaits this task
+            connection_errors.report(connection_errors.Listener.ETCD, error)
         finally:
             self._task = None
             self.connection.forget(self)

@@ -22,6 +22,7 @@ from coordinator.api.etcd import (
     refusals,
     service,
 )
+from coordinator.support import connection_errors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The path prefixes of the JSON API. Clients written for etcd 3.3 and older use the second and the third prefix."""
@@ -145,7 +146,8 @@ class Gateway:
             await _send_error(call, _RefusedError(*refusals.status_and_message(error)))
         except ConnectionError:
             pass  # the client is gone
-        except Exception:  # noqa: BLE001 the handler has written it into the log; never a stack trace to a client
+        except Exception as error:  # noqa: BLE001 a client never sees a stack trace
+            connection_errors.report(connection_errors.Listener.ETCD, error)
             await _send_error(call, _RefusedError(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
 
     async def _route(self, call: http_calls.Call) -> None:

@@ -29,6 +29,7 @@ from coordinator.apitypes import base
 from coordinator.host import logs
 from coordinator.mic import service as mic_service
 from coordinator.mic.request import context as request_context
+from coordinator.support import connection_errors
 from coordinator.trust import tokens
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
@@ -163,7 +164,8 @@ class Service:
                 )
             except errors.TiercastError as error:
                 await context.abort(*refusals.status_and_message(error))
-            except Exception:
+            except Exception as error:
+                connection_errors.count(connection_errors.Listener.ETCD, error)
                 _LOG.crashed("request failed", method=row.method)
                 raise
 
@@ -187,6 +189,7 @@ class Service:
                 if isinstance(problem, ConnectionError):
                     return  # the client is gone, so the last message could not be sent
                 if not isinstance(problem, errors.TiercastError):
+                    connection_errors.count(connection_errors.Listener.ETCD, problem)
                     _LOG.crashed("stream failed", method=row.method)
                     raise problem from several
                 await context.abort(*refusals.status_and_message(problem))

@@ -25,7 +25,7 @@ from aiohttp import web
 from coordinator import limits
 from coordinator.hop import tls_transport
 from coordinator.host import logs
-from coordinator.support import tcp
+from coordinator.support import connection_errors, tcp
 from coordinator.trust import connection_limit
 
 HEAD_S = 10.0
@@ -307,6 +307,9 @@ class _Acceptor:
         connected.close()
         self._clients.leave(client)
         del self._tasks[task]
+        connection_errors.report_task(
+            connection_errors.Listener.HTTP if self._switch is None else connection_errors.Listener.ETCD, task
+        )
 
     async def _serve_connection(self, connected: socket.socket, client: ClientConnection) -> None:
         header_timer = self._loop.call_later(HEAD_S, _close_if_no_request, client)

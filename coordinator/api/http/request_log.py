@@ -6,8 +6,11 @@ import logging
 from aiohttp import http_exceptions, web
 
 from coordinator.host import logs, metrics
+from coordinator.support import connection_errors
 
 _LOG = logs.Log("api")
+
+_CAUSED_BY_CLIENTS = (ConnectionError, web.RequestPayloadError)
 
 
 class AiohttpLogger(logging.Logger):
@@ -15,8 +18,9 @@ class AiohttpLogger(logging.Logger):
     invalid input, which may contain a token.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, listener: connection_errors.Listener = connection_errors.Listener.HTTP) -> None:
         super().__init__("aiohttp.server", logging.ERROR)
+        self._listener = listener
         self.parent = logging.getLogger()
 
     def exception(self, msg: object, *args: object, exc_info: object = True, **_rest: object) -> None:
@@ -29,6 +33,8 @@ class AiohttpLogger(logging.Logger):
             _LOG.error(
                 "unexpected error in the HTTP server", at=str(msg)[:60], problem=type(exc_info).__name__
             )
+            if isinstance(exc_info, Exception) and not isinstance(exc_info, _CAUSED_BY_CLIENTS):
+                connection_errors.count(self._listener, exc_info)
 
 
 _SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 30.0)

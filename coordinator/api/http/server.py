@@ -32,7 +32,7 @@ from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, sso, views
 from coordinator.host import compatibility, descriptors, metrics
-from coordinator.support import trace_context
+from coordinator.support import connection_errors, trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
 LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the client can read the answer
@@ -142,7 +142,9 @@ async def serve(
         lingering_time=LINGER_S,
         shutdown_timeout=SHUTDOWN_S,
         keepalive_timeout=connections.REST_S,
-        logger=request_log.AiohttpLogger(),
+        logger=request_log.AiohttpLogger(
+            connection_errors.Listener.HTTP if switch is None else connection_errors.Listener.ETCD
+        ),
     )
     await runner.setup()
     site = connections.Site(runner, address, port, context, switch)
@@ -218,7 +220,8 @@ class _Handlers:
             return _aiohttp_error_response(refused, request)
         except errors.TiercastError as error:
             return _problem(problems.of_error(error), request[_ID])
-        except Exception:  # noqa: BLE001 the last line before the outside: never a stack trace to a client
+        except Exception as error:  # noqa: BLE001 the last line before the outside: never a stack trace to a client
+            connection_errors.count(connection_errors.Listener.HTTP, error)
             self._observed.record_exception(request, request[_ID])
             return _problem(base.Problem("internal", "an unexpected error occurred", "look up the request id in the log"),
                             request[_ID])  # fmt: skip

@@ -19,6 +19,15 @@ from coordinator.propagation.protocol import messages
 _OWN_TYPES = frozenset({core_params.MIC, *core_params.SHARED_NODE})
 """These roles wait for each other, for example during an election, and fail after a minute without progress."""
 
+_WARNINGS = {
+    role.CERTIFICATE_EXPIRES: "needs a new certificate",
+    role.NEAR_LIMIT: "is close to a limit",
+    role.UNSTABLE: "keeps crashing",
+    role.CONNECTION_ERRORS: "fails to serve some connections",
+    role.NOT_LISTENING: "cannot open a socket",
+}
+"""The end of the summary for each warning of a healthy role."""
+
 _HANDOVER = frozenset({"stopping", long_stops.DRAINING, "waits_for_mic"})
 """The codes of an instance of a standby group that gives up or awaits its lease."""
 
@@ -51,19 +60,18 @@ class Site:
 
     def _assess(self, server: names.ServerName, ack: messages.RoleAck) -> tuple[str, str] | None:
         """Return the severity of a role's problem and the end of its summary, or None if the role has no problem."""
-        if ack.code == role.CERTIFICATE_EXPIRES:
-            return problems.WARNING, "needs a new certificate"
-        if ack.code == role.NEAR_LIMIT:
-            return problems.WARNING, "is close to a limit"
-        if ack.code == role.UNSTABLE:
-            return problems.WARNING, "keeps crashing"
+        if ack.code in _WARNINGS:
+            return problems.WARNING, _WARNINGS[ack.code]
         placed = self._ctx.state.expanded.roles.get(ack.role)
         if not role_states.from_ack(ack).is_problem:
             return self._assess_outage(server, ack, placed) if ack.outage else None
         if ack.serves:
             return problems.WARNING, "runs with earlier parameters"
         if ack.outcome is not messages.Outcome.OK:
-            return problems.CRITICAL, "has failed"
+            is_running = (
+                ack.health == role.Health.DEGRADED and placed is not None and placed.type in _OWN_TYPES
+            )
+            return problems.CRITICAL, "is degraded" if is_running else "has failed"
         if (
             ack.code == role.PROBE_FAILED
             and placed is not None

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import limits, names, role
 from coordinator.apitypes import problems
 from coordinator.config import applications, references
 from coordinator.mic.outbox import backlogs, untaken
@@ -34,6 +34,8 @@ URGENT_CERTIFICATE_S = 7 * 86400.0
 _OF_SERVERS = frozenset(
     {messages.REFUSES, messages.STALE, messages.ARTIFACT_DAMAGED, messages.SOCKET_NEAR_LIMIT, "document_lost"}
 )
+_OF_LISTENERS = frozenset({role.NOT_LISTENING, role.CONNECTION_ERRORS})
+"""The codes that a server reports for its agent, and also repeats from its roles."""
 _Problem = problems.OpenProblem
 
 
@@ -120,9 +122,9 @@ class SiteObservation:
             problem, site=site, server=server, silenced=is_silenced, applications=owners
         )
 
-    def _applications(self, role: names.RoleName) -> tuple[str, ...]:
+    def _applications(self, name: names.RoleName) -> tuple[str, ...]:
         """Return the application of a role, or nothing if the active document has no applications or no such role."""
-        return applications.owners(self._ctx.state.document, role)
+        return applications.owners(self._ctx.state.document, name)
 
     # --- presence -------------------------------------------------------------------------------------------------
 
@@ -231,9 +233,8 @@ class SiteObservation:
             return problems.WARNING, f"{name} does not run the active revision", observed.reason(server)
         if code == messages.SITE_REVISION_UNKNOWN:
             return problems.WARNING, f"{name} may have started a release before its site", ack.detail
-        if cause := self._identity_warnings(server, of_copies=False) or (
-            ack.detail if code in _OF_SERVERS else ""
-        ):
+        is_own = code in _OF_SERVERS or (code in _OF_LISTENERS and not is_explained)
+        if cause := self._identity_warnings(server, of_copies=False) or (ack.detail if is_own else ""):
             return problems.WARNING, f"{name} needs attention", cause
         if (
             restarts.wait_reason(ack) is restarts.Reason.KEEP

@@ -34,10 +34,10 @@ from coordinator.propagation.child import next_target, object_verifier
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, events, join_messages, messages
 from coordinator.propagation.transfer import encoding
-from coordinator.runtime import credentials, server_state
+from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.relay import relay_artifacts, relay_keys, state_machine, timed_relay
-from coordinator.support import job_messages, redaction
+from coordinator.support import connection_errors, job_messages, redaction
 from coordinator.trust import signing
 
 if TYPE_CHECKING:
@@ -70,6 +70,9 @@ class IcRole:
         self._ready = anyio.Event()
         self._drained = anyio.Event()
         self._listening = False
+        self._listeners = listener_health.ListenerHealth(
+            set(connection_errors.Listener) - {connection_errors.Listener.HTTP}
+        )
         self._without: role.Report | None = None
         """The health report that names the exhausted resource, such as disk space, while the relay is suspended."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
@@ -115,6 +118,7 @@ class IcRole:
         )
         await self._start_relay()
         context.background(self._watch_resources)
+        context.background(functools.partial(self._listeners.watch, context))
         context.background(self._bundle_forwarder.run)
         if params.etcd_port is not None:
             from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
@@ -126,6 +130,7 @@ class IcRole:
                 lambda: self._params,
                 lambda: self._machine.subscriber,
             )
+            self._etcd.on_socket_problem = self._listeners.set_socket_problem
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(
@@ -409,7 +414,7 @@ class IcRole:
         if not self._listening:
             return self._problem
         warning = None if self._etcd is None else self._etcd.warning
-        return self._keys.problem or warning or role.Report(role.Health.HEALTHY)
+        return self._keys.problem or self._listeners.warning or warning or role.Report(role.Health.HEALTHY)
 
 
 def _has_room(directory: str) -> bool:

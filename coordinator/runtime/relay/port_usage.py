@@ -9,16 +9,13 @@ import msgspec
 from anyio.streams import buffered
 
 from coordinator import role
-from coordinator.host import logs, settings, ticks, unix_socket
+from coordinator.host import settings, ticks, unix_socket
 from coordinator.mic.kv import limit_usage
-from coordinator.support import redaction
 
 SOCKET = "relay"
 CHECK_S = 2.0
 REQUEST_S, REQUEST_BYTES = 5.0, 1024
 _GONE = (anyio.BrokenResourceError, anyio.IncompleteRead, anyio.DelimiterNotFound)
-
-_LOG = logs.Log("ic")
 
 
 class PortUsage:
@@ -42,12 +39,13 @@ class PortUsage:
                 self._on_changed()
             await ticks.sleep_until_tick(CHECK_S)
 
-    async def serve_metrics(self, layout: settings.ServerDirectoryLayout) -> None:
+    async def serve_metrics(
+        self,
+        layout: settings.ServerDirectoryLayout,
+        on_problem: Callable[[str], None] = lambda _problem: None,
+    ) -> None:
         """Respond to the server agent until cancelled. The relay keeps working without this socket."""
-        try:
-            await unix_socket.serve(layout.socket(SOCKET), self._respond)
-        except OSError as error:
-            _LOG.warning("cannot open the socket for the etcd port's metrics", reason=redaction.reason(error))
+        await unix_socket.keep_serving(layout.socket(SOCKET), self._respond, on_problem)
 
     async def _respond(self, stream: anyio.abc.SocketStream) -> None:
         async with stream:

@@ -47,6 +47,8 @@ class RelayEtcd:
         self._context, self._local_state, self._content, self._params = context, local_state, content, params
         self._pair: ws_certificate.CertKeyPair | None = None
         self._usage: port_usage.PortUsage | None = None
+        self.on_socket_problem: Callable[[str], None] = lambda _problem: None
+        """Receives the state of the socket for the port's metrics; see `unix_socket.serve`."""
         self.problem: role.Report | None = role.Report(
             role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
         )
@@ -63,10 +65,7 @@ class RelayEtcd:
         try:
             from coordinator.api.etcd import forwarded_writes, replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
         except ImportError:
-            self._report(
-                "etcd_unavailable",
-                "cannot serve the etcd port, because the package extra tiercast[etcd-api] is not installed",
-            )
+            self._report(etcd_relay.EXTRA_MISSING.code, etcd_relay.EXTRA_MISSING.detail)
             return
         certificate = ws_certificate.CertificateManager(self._context, self._local_state, upward)
         self._pair = certificate.load_saved()
@@ -86,7 +85,7 @@ class RelayEtcd:
         self._usage = port_usage.PortUsage(server.measure, self._context.changed)
         layout = settings.ServerDirectoryLayout(self._context.server_directory)
         self._context.background(self._usage.watch)
-        self._context.background(functools.partial(self._usage.serve_metrics, layout))
+        self._context.background(functools.partial(self._usage.serve_metrics, layout, self.on_socket_problem))
         try:
             while self.problem is not None:
                 try:

@@ -1,13 +1,16 @@
 """Serves the etcd API on the active coordinator if its role sets `etcd_port`.
 
-An error, such as a missing package extra or a port that is in use, is logged and never prevents the coordinator
-from becoming active.
+An error, such as a missing package extra or a port that is in use, never prevents the coordinator from becoming
+active. The role is degraded until the port is open.
 """
 
 import contextlib
 import functools
 import importlib
+from collections.abc import Awaitable, Callable
 from typing import Protocol
+
+import anyio
 
 from coordinator import errors, role
 from coordinator.config import core_params
@@ -27,6 +30,60 @@ class Closable(Protocol):
     async def close(self) -> None: ...
 
 
+class Port(Closable, Protocol):
+    """The etcd port of the leader or of a standby."""
+
+    problem: role.Report | None
+    """Why the port is closed, or None while it serves."""
+
+
+class _Unavailable:
+    """The port of a coordinator that lacks the dependencies of the etcd API."""
+
+    problem: role.Report | None = etcd_relay.EXTRA_MISSING
+
+    async def close(self) -> None:
+        """Do nothing, because nothing is open."""
+
+
+class _LeaderPort:
+    """The leader's port. `listen` opens the port of `server`, or raises `InUseError`."""
+
+    def __init__(
+        self, server: Closable, listen: Callable[[], Awaitable[object]], context: role.Context
+    ) -> None:
+        self.problem: role.Report | None = None
+        self._server, self._listen, self._context = server, listen, context
+        self._is_closed = False
+        self._lock = anyio.Lock(fast_acquire=True)
+
+    async def try_to_open(self) -> None:
+        earlier = self.problem
+        try:
+            await self._listen()
+            self.problem = None
+        except errors.InUseError as error:
+            self.problem = role.Report(role.Health.DEGRADED, "port_taken", error.message)
+        if self.problem is None:
+            _LOG.info("serving the etcd API", address=self._context.address)
+        elif self.problem != earlier:
+            _LOG.error("cannot serve the etcd API", reason=self.problem.detail)
+
+    async def keep_trying(self) -> None:
+        while self.problem is not None:
+            await anyio.sleep(etcd_relay.LISTEN_RETRY_S)
+            async with self._lock:
+                if self._is_closed:
+                    return
+                await self.try_to_open()
+        self._context.changed()
+
+    async def close(self) -> None:
+        self._is_closed = True
+        async with self._lock:  # an attempt in progress must not leave the port open
+            await self._server.close()
+
+
 def import_in_advance(params: core_params.MicParams) -> None:
     """Import the etcd API listener in advance, before the store is opened. A later import would delay a takeover
     and make the store member look unresponsive. If a required package is missing, `listen` reports the error later.
@@ -36,10 +93,8 @@ def import_in_advance(params: core_params.MicParams) -> None:
             importlib.import_module("coordinator.api.etcd.forwarded_writes")
 
 
-async def listen(
-    served: service.Mic, context: role.Context, params: core_params.MicParams
-) -> Closable | None:
-    """Start the etcd API listener. Return None if it is not configured or cannot be started.
+async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Port | None:
+    """Start the etcd API listener. Return None if it is not configured, or if the store needs recovery.
 
     The listener picks up rotated CAs and keys without a restart.
     """
@@ -53,7 +108,7 @@ async def listen(
             reason=redaction.reason(missing),
             hint="install tiercast[etcd-api]",
         )
-        return None
+        return _Unavailable()
     served.write_keys = functools.partial(
         forwarded_writes.execute_write, served, forwarded_writes.UnsentResponseParts()
     )
@@ -79,11 +134,10 @@ async def listen(
         return listener.Tls(cert, key, b"".join(served.ctx.state.content.trust.content.roots))
 
     etcd_server = listener.Listener(served, certificates=params.etcd_certificates)
-    try:
-        await etcd_server.listen(context.address, params.etcd_port, shown)
-    except errors.InUseError as problem:
-        _LOG.error("cannot serve the etcd API", reason=problem.message)
-        await etcd_server.close()
-        return None
-    _LOG.info("serving the etcd API", address=context.address, port=params.etcd_port)
-    return etcd_server
+    port = _LeaderPort(
+        etcd_server, functools.partial(etcd_server.listen, context.address, params.etcd_port, shown), context
+    )
+    await port.try_to_open()
+    if port.problem is not None:
+        context.background(port.keep_trying)
+    return port

@@ -19,12 +19,12 @@ from typing import Final
 import anyio
 import anyio.abc
 
-from coordinator import errors, limits, names
+from coordinator import errors, limits, names, role
 from coordinator.config import core_params, expansion
 from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state, takeover
 from coordinator.store import port
-from coordinator.support import endpoints, redaction, tcp
+from coordinator.support import connection_errors, endpoints, redaction, tcp
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0
@@ -33,6 +33,13 @@ TAKEOVER_S: Final = 3.0  # how long a new connection may wait for the next leade
 AGAIN_S: Final = 0.05
 GREETING_BYTES: Final = 16 * 1024  # one TLS record
 QUEUED_BYTES: Final = 64 * 1024  # in each socket; a lease renewal waits behind this data on a slow line
+LISTEN_RETRY_S: Final = 2.0
+EXTRA_MISSING: Final = role.Report(
+    role.Health.DEGRADED,
+    "etcd_unavailable",
+    "cannot serve the etcd port, because the package extra tiercast[etcd-api] is not installed; "
+    "install it and restart the role",
+)
 _ENDED: Final = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError)
 _LOG = logs.Log("etcd_api")
 
@@ -86,6 +93,11 @@ class LeaderProxy:
         for outgoing connections, or None for any address. `wait` sleeps for a given time, and may return earlier if
         the leader has changed.
         """
+        self.problem: role.Report | None = role.Report(
+            role.Health.PROGRESSING, "starting", "opening the etcd port"
+        )
+        """Why the port is closed, or None while the proxy listens."""
+        self.on_changed: Callable[[], None] = lambda: None
         self._find = find
         self._wait = wait
         self._local_host = local_host
@@ -100,27 +112,39 @@ class LeaderProxy:
 
     async def run(self, address: str, number: int) -> None:
         """Accept and forward connections until the proxy is closed, and return when the last connection has ended.
-        An error is only logged, because a standby coordinator can run without this proxy.
+        While the port cannot be opened, the proxy sets `problem` and keeps trying.
         """
         try:
             async with anyio.create_task_group() as connections:
                 with self._scope:
-                    listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
-                    async with listener, anyio.create_task_group() as tasks:
-                        tasks.start_soon(self._drop_stale_leader_connections)
-                        await listener.serve(self._handle_client, connections)
+                    while True:
+                        await self._listen(address, number, connections)
+                        await anyio.sleep(LISTEN_RETRY_S)
                 self._successor = endpoints.Endpoint(address, number)
                 self._over.set()
                 await anyio.sleep(AGAIN_S)  # so that the clients find the port open when they reconnect
                 _close_connections(self._forwarded, except_to=self._successor)
-        except* OSError as problems:
-            _LOG.error(
-                "cannot forward the etcd API to the active coordinator",
-                port=number,
-                reason=redaction.reason(problems.exceptions[0]),
-            )
         finally:
             self._over.set()
+
+    async def _listen(self, address: str, number: int, connections: anyio.abc.TaskGroup) -> None:
+        """Accept connections, and return when the port cannot be opened or has failed."""
+        try:
+            listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
+            async with listener, anyio.create_task_group() as tasks:
+                self.problem = None
+                self.on_changed()
+                tasks.start_soon(self._drop_stale_leader_connections)
+                await listener.serve(self._handle_client, connections)
+        except* OSError as problems:
+            reason = redaction.reason(problems.exceptions[0])
+            detail = f"cannot listen at {address}:{number} for etcd's API: {reason}"
+            if (report := role.Report(role.Health.DEGRADED, "port_taken", detail)) != self.problem:
+                _LOG.error(
+                    "cannot forward the etcd API to the active coordinator", port=number, reason=reason
+                )
+                self.problem = report
+                self.on_changed()
 
     async def close(self) -> None:
         """Stop the proxy and wait until its port is free. If a client is still waiting for its first response, its
@@ -157,6 +181,8 @@ class LeaderProxy:
                     "cannot forward an etcd connection to the active coordinator",
                     reason=redaction.reason(problem),
                 )
+            except Exception as error:  # noqa: BLE001 one connection must not end the standby
+                connection_errors.report(connection_errors.Listener.ETCD, error)
             finally:
                 self._room.release_on_behalf_of(client)
 

@@ -37,7 +37,14 @@ from coordinator.mic.request import permissions
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.propagation.protocol import join_messages
-from coordinator.runtime import authority_keys, credentials, leader_seen, local_rollback, server_state
+from coordinator.runtime import (
+    authority_keys,
+    credentials,
+    leader_seen,
+    listener_health,
+    local_rollback,
+    server_state,
+)
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import (
     artifact_services,
@@ -49,7 +56,7 @@ from coordinator.runtime.roles import (
 )
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
 from coordinator.store import port
-from coordinator.support import redaction
+from coordinator.support import connection_errors
 from coordinator.trust import authority
 
 POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
@@ -98,7 +105,8 @@ class MicRole:
         self._store: engine.MicStore | None = None
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
-        self._etcd: etcd_listener.Closable | None = None
+        self._etcd: etcd_listener.Port | None = None
+        self._listeners = listener_health.ListenerHealth(set(connection_errors.Listener))
         self._direct: direct_server.Server | None = None
         self._reads: direct_listener.StandbyListener | None = None
         self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
@@ -150,6 +158,7 @@ class MicRole:
         context.background(self._run_leadership_loop)
         context.background(self._keep_recording_leader_time)
         context.background(self._run_store_tasks)
+        context.background(functools.partial(self._listeners.watch, context))
 
     async def _open(self) -> None:
         """Open the local store. Raises the same errors as `engine.open_store`."""
@@ -219,9 +228,14 @@ class MicRole:
                 await self._store.close()
 
     def report(self) -> role.Report:
+        report = self._report_leadership()
+        if report.health is not role.Health.HEALTHY:
+            return report
+        if self._etcd is not None and self._etcd.problem is not None:
+            return self._etcd.problem
         if self._reads is not None and self._reads.warning and self._waits.code == "standby":
-            return role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, self._reads.warning)
-        return self._report_leadership()
+            report = role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, self._reads.warning)
+        return self._listeners.warning or report
 
     def _report_leadership(self) -> role.Report:
         running = self._running
@@ -347,7 +361,7 @@ class MicRole:
             move_driver.start()
             self._passing = distributor
 
-    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Closable | None:
+    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Port | None:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
@@ -356,6 +370,7 @@ class MicRole:
         proxy = etcd_relay.LeaderProxy(
             active.find, self._local_state.driver_env(self._context).local_address, active.wait
         )
+        proxy.on_changed = self._context.changed
         endpoint = self._context.address, self._params.etcd_port
         self._context.background(functools.partial(proxy.run, *endpoint))
         return proxy
@@ -595,8 +610,8 @@ class MicRole:
             await anyio.sleep(leader_seen.NOTED_S)
 
     async def _serve_control_socket(self, store: engine.MicStore) -> None:
-        """Serve the local control socket. If the socket cannot be opened, the error is logged and the coordinator
-        keeps running.
+        """Serve the local control socket. If the socket cannot be opened, the role has a warning and keeps
+        running.
         """
         served = control_socket.Handlers(
             store.member, lambda: self._report_leadership().code or "active", store.status, store.snapshot, self._handle_key_rotation,
@@ -604,12 +619,7 @@ class MicRole:
             lambda: () if self._reads is None else self._reads.metrics(),
         )  # fmt: skip
         path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)
-        try:
-            await control_socket.serve(path, served)
-        except OSError as problem:
-            _LOG.warning(
-                "cannot open the control socket for store commands", reason=redaction.reason(problem)
-            )
+        await control_socket.serve(path, served, self._listeners.set_socket_problem)
 
 
 async def _run_until_stopped(running: _LeaderServices) -> None:

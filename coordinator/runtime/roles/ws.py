@@ -21,10 +21,10 @@ from coordinator.config import core_params
 from coordinator.hop import former_addresses, mic_client
 from coordinator.host import compatibility, logs, metrics, settings, ticks
 from coordinator.propagation.protocol import messages
-from coordinator.runtime import credentials, server_state
+from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import own_certificate, ws_certificate
-from coordinator.support import endpoints
+from coordinator.support import connection_errors, endpoints
 from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
@@ -58,6 +58,9 @@ class WsRole:
         """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._crowded = ""
         """Says that the long polls are close to their limit, or is empty."""
+        self._listeners = listener_health.ListenerHealth(
+            {connection_errors.Listener.HTTP, connection_errors.Listener.UNKNOWN}
+        )
         self._renewal_trigger = anyio.Event()
         """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
@@ -82,6 +85,7 @@ class WsRole:
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
+        context.background(functools.partial(self._listeners.watch, context))
         context.background(self._monitor_long_poll_load)
         context.background(self._keep_certificate_current)
         layout = settings.ServerDirectoryLayout(context.server_directory)
@@ -238,6 +242,8 @@ class WsRole:
             return self._waits
         if self._unusable:
             return role.Report(role.Health.DEGRADED, "certificate", self._unusable)
+        if warning := self._listeners.warning:
+            return warning
         if self._expiry:
             return role.Report(role.Health.HEALTHY, role.CERTIFICATE_EXPIRES, self._expiry)
         if self._crowded:

@@ -28,7 +28,7 @@ from coordinator.host import logs, unix_socket
 from coordinator.mic.servers import rotate_keys
 from coordinator.runtime import local_rollback
 from coordinator.store import port
-from coordinator.support import measurements, redaction
+from coordinator.support import connection_errors, measurements, redaction
 
 NAME = "store"
 LINE_BYTES = 4096  # a file path and a few short fields
@@ -109,11 +109,13 @@ class Handlers(msgspec.Struct, frozen=True):
     """Returns the metrics of a standby that serves reads."""
 
 
-async def serve(path: str, served: Handlers) -> None:
-    """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. Raises
-    `OSError` if the socket cannot be opened.
+async def serve(
+    path: str, served: Handlers, on_problem: Callable[[str], None] = lambda _problem: None
+) -> None:
+    """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. While the
+    socket cannot be opened, `on_problem` receives the reason.
     """
-    await unix_socket.serve(path, functools.partial(_serve_connection, served))
+    await unix_socket.keep_serving(path, functools.partial(_serve_connection, served), on_problem)
 
 
 async def _serve_connection(served: Handlers, stream: anyio.abc.SocketStream) -> None:
@@ -146,7 +148,8 @@ async def _handle_line(served: Handlers, line: bytes) -> ControlResponse:
         return ControlResponse("internal", prefix + redaction.reason(problem), hint)
     except msgspec.MsgspecError as problem:
         return ControlResponse("internal", redaction.reason(problem))
-    except Exception:  # noqa: BLE001 a question must not end MIC
+    except Exception as error:  # noqa: BLE001 a question must not end MIC
+        connection_errors.count(connection_errors.Listener.LOCAL, error)
         _LOG.crashed("a control-socket request failed")
         return ControlResponse(
             "internal", "the coordinator hit an internal error while handling this command; see its log"

@@ -147,18 +147,15 @@ class LocalViewServer:
         """
         await unix_socket.serve(path, self._serve_client, task_status=task_status)
 
-    async def serve_other_users(self, path: str) -> None:
+    async def serve_other_users(
+        self, path: str, on_problem: Callable[[str], None] = lambda _problem: None
+    ) -> None:
         """Serve the published keys on a socket that every user can open. The socket is created only once a role on
-        this server has a `keys` parameter. If the socket cannot be created, the error is logged and not raised.
+        this server has a `keys` parameter. If the socket cannot be created, `on_problem` receives the reason.
         """
         assert self._keys is not None
         await self._keys.listed.wait()
-        try:
-            await unix_socket.serve(path, self._serve_client, mode=0o666)
-        except OSError as error:
-            _LOG.warning(
-                "cannot open the socket for published keys", path=path, reason=redaction.reason(error)
-            )
+        await unix_socket.keep_serving(path, self._serve_client, on_problem, mode=0o666)
 
     async def _serve_client(self, stream: anyio.abc.SocketStream) -> None:
         self._count_connections(1)

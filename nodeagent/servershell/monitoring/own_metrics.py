@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import role
-from coordinator.host import procfs, settings
+from coordinator.host import error_count, procfs, settings
 from coordinator.propagation.protocol import messages, server_status
 from coordinator.support import measurements, program_messages
 from nodeagent.servershell.monitoring import status
@@ -26,6 +26,8 @@ class ResourceUsage(msgspec.Struct, frozen=True):
     free_bytes: int | None
     memory_bytes: Mapping[int, int]
     """The resident memory of each process, by process id."""
+    connection_errors: Mapping[str, float] = {}
+    """The unexpected exceptions in the connections of each worker process that reports them."""
 
 
 def measure(
@@ -37,7 +39,12 @@ def measure(
     usage = resource.getrusage(resource.RUSAGE_SELF)
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
-    return ResourceUsage(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory)
+    failures: dict[str, float] = {
+        node.node: total
+        for node in nodes
+        if (total := error_count.read(layout.nodes / node.node)) is not None
+    }
+    return ResourceUsage(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory, failures)
 
 
 def _free_bytes(root: pathlib.Path) -> int | None:
@@ -101,6 +108,15 @@ def metric_families(
         "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
     )
     yield from _role_metrics(now, histories)
+
+
+def connection_error_metrics(of_agent: int, machine: ResourceUsage) -> Iterator[measurements.Family]:
+    """Yield the numbers of unexpected exceptions in the handlers of connections."""
+    text = "Unexpected exceptions in the connections of"
+    yield measurements.value("server_connection_errors_total", f"{text} the server agent", of_agent)
+    yield measurements.single_label_metric(
+        "node_connection_errors_total", f"{text} a worker process", "node", machine.connection_errors
+    )
 
 
 def _role_metrics(

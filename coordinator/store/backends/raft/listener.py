@@ -20,7 +20,7 @@ from typing import Final
 
 from coordinator import limits
 from coordinator.store.backends import silence
-from coordinator.support import tcp
+from coordinator.support import connection_errors, tcp
 from coordinator.trust import connection_limit
 
 MAX_HANDSHAKES: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
@@ -67,6 +67,7 @@ class Listener:
     def _on_task_done(self, ticket: int, task: asyncio.Task[None]) -> None:
         self._pending_connections.unregister(ticket)
         del self._handshakes[task]
+        connection_errors.report_task(connection_errors.Listener.RAFT, task)
 
     async def _handshake(self, connected: socket.socket) -> None:
         try:
@@ -76,3 +77,6 @@ class Listener:
         except OSError:  # handshake timeout, while the peer is still unauthenticated
             with contextlib.suppress(OSError):
                 connected.close()
+        except Exception:
+            connected.close()
+            raise

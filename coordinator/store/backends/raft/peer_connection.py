@@ -19,6 +19,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.store.backends.raft import messages
+from coordinator.support import connection_errors
 
 FRAGMENT_BYTES: Final = 256 * 1024
 MESSAGE_BYTES: Final = (
@@ -60,6 +61,8 @@ class Host(Protocol):
 
 class IncomingConnection(asyncio.BufferedProtocol):
     """One incoming connection, from its handshake until it closes."""
+
+    listener_kind = connection_errors.Listener.RAFT
 
     def __init__(self, host: Host) -> None:
         self._host = host

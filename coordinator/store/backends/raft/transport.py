@@ -25,7 +25,7 @@ from coordinator import effects, errors, limits, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import listener, messages, peer_connection
-from coordinator.support import renamed_fields, tcp
+from coordinator.support import connection_errors, renamed_fields, tcp
 
 PROTOCOL: Final = 1
 # Above this backlog, the connection is closed, because the peer is too far behind to catch up.
@@ -208,6 +208,8 @@ class Transport:
                 await self._run_connection(other, outgoing)
             except (OSError, errors.TiercastError, TimeoutError):
                 pass  # offline, or another identity: both may change, so try again
+            except Exception as error:  # noqa: BLE001 otherwise this member would never connect again
+                connection_errors.report(connection_errors.Listener.RAFT, error)
             finally:
                 outgoing.close()
                 # This also applies if the peer has closed the connection and no connection is left.

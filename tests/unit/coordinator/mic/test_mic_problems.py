@@ -225,6 +225,22 @@ async def test_a_crowded_local_socket_is_a_problem_of_its_server():
         assert await listed(chain) == expected
 
 
+@pytest.mark.parametrize("code", ["not_listening", "connection_errors"])
+async def test_a_warning_about_a_listener_is_a_problem_of_its_server_or_role(code):
+    chain, made = await quiet_chain(), cluster.Cluster()
+    machine = made.shell()
+    cluster.linked_upwards(machine, made)
+    for warning, expected in (((code, "the cause"), {"server/a1": "warning"}), (("", ""), {})):
+        machine.set_listener_warning(warning)
+        ack = machine._build_ack()
+        report(chain, "a1", masked_code=ack.code, detail=ack.detail)
+        assert await listed(chain) == expected
+    web = messages.RoleAck("ws1", messages.Level.READY, messages.Outcome.OK, code, "the cause", "healthy")
+    assert acks._has_problem(web)
+    report(chain, "c1", code=code, detail="ws1: the cause", roles=(web,))
+    assert await listed(chain) == {"role/c1/ws1": "warning"}
+
+
 async def test_a_failed_job_and_a_group_without_protection_are_problems():
     def add_job(plain):
         plain["schema"] = "tiercast/2"

@@ -36,7 +36,8 @@ class World:
         self.wanted: tuple[str, ...] = ()
         self.taken: set[str] = set()
         self.happened: list[str] = []
-        self.listeners = listeners.Listeners(self.listen, lambda: self.wanted)
+        self.problems: list[str] = []
+        self.listeners = listeners.Listeners(self.listen, lambda: self.wanted, self.problems.append)
 
     async def listen(self, address: str) -> Listener:
         if address in self.taken:
@@ -77,6 +78,17 @@ async def test_a_change_of_the_document_takes_effect_at_once(monkeypatch: pytest
         assert await world.change(NEW, OLD) == [f"+{NEW}"], "links to the former address go on"
         assert await world.change(OLD) == [f"-{NEW}"]
         assert await world.change() == [f"-{OLD}"]
+
+
+async def test_only_the_current_address_is_a_problem_and_only_while_it_is_taken() -> None:
+    world = World()
+    world.taken = {OLD, NEW}
+    async with world.running():
+        await world.change(NEW, OLD)
+        assert NEW in world.problems[-1]
+        world.taken = {OLD}
+        await world.change(NEW, OLD)
+        assert not world.problems[-1]
 
 
 async def test_the_present_address_is_tried_again_and_a_former_one_with_the_next_change(
