@@ -10,15 +10,15 @@ import re
 from tests.tidy import tree
 
 LIMITS = {
-    "asked": 98, "bent": 0, "beside": 1, "board": 0, "book": 15, "chance": 4, "contest/contests": 76,
+    "asked": 98, "bent": 0, "beside": 1, "board": 0, "book": 15, "chance": 4, "contest/contests": 38,
     "courier": 0, "crew": 2, "crowd/crowds": 0, "depot": 0, "door": 0, "doubt/doubts": 57, "driven": 0,
-    "duty": 0, "excused": 5, "ground": 117, "guest/guests": 18, "hands": 5, "heard": 60, "heir/heirs": 9,
-    "home/homes": 53, "house": 0, "intake": 4, "judge/judged/judging": 136, "keeper": 4,
+    "duty": 0, "excused": 5, "ground": 117, "guest/guests": 2, "hands": 5, "heard": 60, "heir/heirs": 9,
+    "home/homes": 21, "house": 0, "intake": 4, "judge/judged/judging": 136, "keeper": 4,
     "knock/knocks/knocked": 0, "look/looks/looking": 50, "mend/mended": 0, "news": 1, "office": 3,
     "outlook": 2, "overtaken": 8, "picture": 9, "remark/remarks": 35, "said": 15,
     "seat/seats/seated/seating": 14, "setback/setbacks": 14, "shelf": 20, "spot/spots": 4, "standing": 0,
     "stranger/strangers": 10, "talk": 5, "told": 115, "town/towns": 0, "trial": 45, "trouble/troubles": 23,
-    "way/ways": 83,
+    "way/ways": 56,
 }  # fmt: skip
 """The forms of each word, and how often they may occur together."""
 
