@@ -73,7 +73,7 @@ def _story(running: maker.Maker, old: str, new: str, order: Sequence[str]) -> No
     system.until(lambda: len(running.ask("status")["parked"]) == len(PLACES) - 1, "the branch has joined")
     running.apply("keys", _document(has_group=has_group, schema="tiercast/2", keys={"publish": ["flags/"]}))
     running.do("kv", "put", "flags/x", "on")
-    running.do("check-downgrade", release, codes=(0,) if release == "0.3.0" else (4,))
+    running.do("check-downgrade", release, codes=(4,) if release in {"0.1.0", "0.2.0"} else (0,))
     running.apply("no keys", _document(has_group=has_group))
     if has_group:
         _one_is_active(running, "at first")
