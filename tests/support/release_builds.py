@@ -20,8 +20,8 @@ PYTHON = str(pathlib.Path(sys.executable).resolve())
 """An interpreter without the packages of the checkout."""
 LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 """Optional packages that would double the time of every transfer."""
-UPGRADABLE = (releases.V0_4, releases.V0_5)
-"""The releases that can upgrade themselves."""
+UPGRADABLE = (releases.V0_4, releases.V0_5, releases.V0_7)
+"""The releases that upgrade themselves while a branch is offline. Release 0.6.0 has a test of its own."""
 
 
 def download_wheels():
