@@ -143,9 +143,7 @@ class _System:
             "head_office_cpu_s": head_s,
             "branch_cpu_s": branch_s,
             "change_cpu_s": head_s + branch_s,
-            "branch_bytes": sum(
-                map(footprint.memory_bytes, cleanup.lasting_pids(self._world.directory(BRANCH)))
-            ),
+            "branch_bytes": sum(map(footprint.memory_bytes, cleanup.lasting_pids(self._world.directory(BRANCH)))),
         }
 
     def _has_converged(self) -> bool:
@@ -163,9 +161,7 @@ class _System:
 
     def _run(self, *words: str) -> None:
         if (result := self._world.run(*words)).code:
-            raise observe.UnseenError(
-                f"`tiercast {' '.join(words)}` exited with code {result.code}: {result.stderr}"
-            )
+            raise observe.UnseenError(f"`tiercast {' '.join(words)}` exited with code {result.code}: {result.stderr}")
 
 
 def _measure(count: int, branches: int, changes: int) -> Iterator[measures.Measure]:

@@ -50,9 +50,7 @@ def text(servers: int) -> str:
     template = {"type": "communication", "domains": ["branch"], "roles": roles, "structure": structure}
     lines = [f"site_templates: {json.dumps({'branch': template})}", "sites:"]
     for site in range(max(1, servers // SITE_SERVERS)):
-        addresses = ", ".join(
-            f"{key}: 10.{site // 250}.{site % 250}.{host}" for host, key in enumerate(keys, 1)
-        )
+        addresses = ", ".join(f"{key}: 10.{site // 250}.{site % 250}.{host}" for host, key in enumerate(keys, 1))
         own = _HEAD_OFFICE if site == 0 else ', variables: {tax: "7"}' * (site % 10 == 2)
         lines.append(f"  b{site:04}: {{like: branch, servers: {{{addresses}}}{own}}}")
     return _COMMON + "\n".join(lines) + "\n"

@@ -55,9 +55,7 @@ def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
 
 def _describe_machine(result: saved.Saved) -> str:
     where = result.where
-    return (
-        "unknown machine" if where is None else f"{where.machine}, {where.cores} cores, Python {where.python}"
-    )
+    return "unknown machine" if where is None else f"{where.machine}, {where.cores} cores, Python {where.python}"
 
 
 def _by_key(result: saved.Saved) -> dict[tuple[str, str, str], measures.Measure]:

@@ -1,4 +1,6 @@
-"""`tiercast bench disks`: measures what an idle standby group writes, and how much space a history of releases takes."""
+"""`tiercast bench disks`: measures what an idle standby group writes, and how much space a history of
+releases takes.
+"""
 
 import contextlib
 import json
@@ -55,9 +57,7 @@ def _measure(releases: int, idle_s: int) -> Iterator[measures.Measure]:
             yield measures.Measure(bench="disks", case=f"{releases} releases", figure=figure, value=value)
     if idle_s:
         for figure, value in _idle(idle_s).items():
-            yield measures.Measure(
-                bench="disks", case=f"an idle group for {idle_s} s", figure=figure, value=value
-            )
+            yield measures.Measure(bench="disks", case=f"an idle group for {idle_s} s", figure=figure, value=value)
 
 
 def _ship(releases: int) -> dict[str, int]:
@@ -79,9 +79,7 @@ def _ship(releases: int) -> dict[str, int]:
             _apply(world, {BRANCH[0]: {"shop": shop}})
         backup = _backup_bytes(world, "full.tcb")
         artifacts = store.Store(settings.ServerDirectoryLayout(world.directory(HEAD_OFFICE.name)).artifacts)
-        servers.until(
-            lambda: not artifacts.unshared_digests(), "the coordinator did not link equal files", READY_S
-        )
+        servers.until(lambda: not artifacts.unshared_digests(), "the coordinator did not link equal files", READY_S)
         return {
             "distinct_bytes": (FILES + releases - 1) * FILE_BYTES,
             "backup_growth_bytes": backup - empty_backup,
@@ -105,9 +103,7 @@ def _idle(idle_s: int) -> dict[str, int]:
         time.sleep(SETTLED_S)
         before = [_written_bytes(folder) for folder in folders]
         time.sleep(idle_s)
-        daily = [
-            (_written_bytes(one) - old) * 86400 // idle_s for one, old in zip(folders, before, strict=True)
-        ]
+        daily = [(_written_bytes(one) - old) * 86400 // idle_s for one, old in zip(folders, before, strict=True)]
         servers.until(lambda: _is_protected(world), "the group did not stay protected", 1.0)
         return dict(zip(("active_daily_bytes", "standby_daily_bytes"), daily, strict=True))
 
@@ -181,8 +177,6 @@ def _written_bytes(folder: pathlib.Path) -> int:
     subprocess.run(["sync", "--file-system", folder], check=True)
     device = folder.stat().st_dev
     fields = (
-        pathlib.Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-        .read_text(encoding="ascii")
-        .split()
+        pathlib.Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text(encoding="ascii").split()
     )
     return int(fields[6]) * _SECTOR_BYTES

@@ -50,9 +50,7 @@ TODAY = dt.date(2026, 1, 1)
     show_default=True,
     help="The number of runs; the median is reported.",
 )
-@click.option(
-    "--only", default="", metavar="WORD", help="Measure only the operations whose name contains this word."
-)
+@click.option("--only", default="", metavar="WORD", help="Measure only the operations whose name contains this word.")
 @printing.output_option("table", "json")
 def documents(form: str, sizes: str, rounds: int, only: str) -> int:
     """Measure how long it takes to read, validate, compare and plan documents of several sizes.
@@ -157,9 +155,7 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
     (folder / "flat.yaml").write_text(document_text.yaml_text(flat), encoding="utf-8")
     acts: Mapping[str, Callable[[], Any]] = {
         "chain_source": lambda: document_reading.check([document_reading.Source("chain.yaml", text)], known),
-        "chain_flat_json": lambda: document_reading.check(
-            [document_reading.Source("flat.json", flat_json)], known
-        ),
+        "chain_flat_json": lambda: document_reading.check([document_reading.Source("flat.json", flat_json)], known),
         "chain_new_addresses": functools.partial(_steps, flat, chain_document.renumbered(flat), known),
     }
     return {
@@ -187,10 +183,7 @@ def _with_moved(document: model.Document) -> model.Document:
     structure = {site: dict(servers) for site, servers in document.structure.items()}
     for servers in list(structure.values())[:MOVED]:
         name, source_server = next(
-            (name, server)
-            for server, placed in servers.items()
-            for name in placed
-            if document.roles[name].type == "ic"
+            (name, server) for server, placed in servers.items() for name in placed if document.roles[name].type == "ic"
         )
         other = next(server for server in reversed(servers) if server != source_server)
         servers[source_server] = tuple(one for one in servers[source_server] if one != name)
@@ -232,9 +225,7 @@ def _run(*words: str) -> Mapping[str, float]:
     command, because a child process inherits its parent's peak memory figure.
     """
     command = [sys.executable, "-P", "-c", _COUNTED, sys.executable, "-P", "-c", _TIERCAST, *words]
-    used = subprocess.run(
-        command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=True
-    ).stdout.split()
+    used = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=True).stdout.split()
     return {"cpu_us": float(used[0]) * 1e6, "peak_bytes": float(used[1]) * 1024}
 
 

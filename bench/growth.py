@@ -30,9 +30,7 @@ class Several(click.ParamType[tuple[T, ...]]):
     def __init__(self, param_type: click.ParamType[T]) -> None:
         self._type = param_type
 
-    def convert(
-        self, value: object, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[T, ...]:
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> tuple[T, ...]:
         if isinstance(value, tuple):
             return value
         words = [] if value == NONE else str(value).split(",")
@@ -92,15 +90,16 @@ _SITES = click.IntRange(1, limits.SITES)
 )
 @click.option("--mode", type=click.Choice(roster.MODES), default=roster.PROPAGATION, show_default=True)
 @click.option("--tls", is_flag=True, help="Use mutual TLS, as in production.")
-@click.option("--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False), default=None,
-              help="The directory for temporary stores and caches (default: the system's temporary directory).")  # fmt: skip
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False),
+    default=None,
+    help="The directory for temporary stores and caches (default: the system's temporary directory).",
+)
 @click.option("--html", "page", type=report.MADE, help="Write a self-contained HTML page with plots.")
-@click.option(
-    "--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench])."
-)
-@click.option(
-    "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
-)
+@click.option("--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench]).")
+@click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
 def growth(  # noqa: PLR0913 one for each option
     *,
     servers: tuple[int, ...],
@@ -169,9 +168,7 @@ async def _measure(
     """Run the propagation benchmark once for each set of parameters, and yield the results."""
     for number, parameters in enumerate(runs, 1):
         size = results.size(parameters.document_bytes)
-        place = (
-            f"point {number} of {len(runs)}: {parameters.agents} servers, {parameters.sites} sites, {size}"
-        )
+        place = f"point {number} of {len(runs)}: {parameters.agents} servers, {parameters.sites} sites, {size}"
 
         def tell(text: str, place: str = place) -> None:
             showing.progress(f"{place}: {text}")

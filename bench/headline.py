@@ -1,9 +1,9 @@
 """Writes the headline figures of a results folder into README.md and docs/bench.md.
 
 Usage: `python -m bench.headline FOLDER PAGE...`. In each page, the text between `<!-- figures: NAME -->` and
-`<!-- end of figures -->` is replaced, and the README's chart is drawn again. Each ratio is computed from a single file, and
-therefore from a single run. If the folder lacks a figure, or if the figure was measured on a loaded machine, the text
-stays and the exit code is 1.
+`<!-- end of figures -->` is replaced, and the README's chart is drawn again. Each ratio is computed from a single file,
+and therefore from a single run. If the folder lacks a figure, or if the figure was measured on a loaded machine, the
+text stays and the exit code is 1.
 """
 
 import contextlib
@@ -161,8 +161,8 @@ def _full(folder: Folder) -> str:
     row = folder.row(FULL, tls=True)
     return _paragraph(
         f"With `--mode full --tls`, each agent also verifies the signature and writes the revision to disk before it "
-        f"acknowledges it. That costs each agent {row.agents_us_per_agent / 1000:.2f} ms of CPU time. Delivery then takes "
-        f"{_ms(row)}, because all {row.kind.agents:,} agents share one disk, which real servers do not."
+        f"acknowledges it. That costs each agent {row.agents_us_per_agent / 1000:.2f} ms of CPU time. Delivery then "
+        f"takes {_ms(row)}, because all {row.kind.agents:,} agents share one disk, which real servers do not."
     )
 
 
@@ -203,10 +203,7 @@ def _python_clients(folder: Folder) -> str:
         (
             row.title,
             str(members),
-            *(
-                cell(client, members, name)
-                for client in (python_client.OURS, row.peers[0], python_client.FASTEST)
-            ),
+            *(cell(client, members, name) for client in (python_client.OURS, row.peers[0], python_client.FASTEST)),
         )
         for members in (1, 3)
         for name, row in python_client.ROWS.items()
@@ -254,9 +251,7 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
     ours, measured = folder.row(PRODUCT, tls=True), {one.system for one in folder.read(PRODUCT).revisions}
     for system in filter(measured.__contains__, ("etcd", "zookeeper", "nats")):
         theirs, task = folder.row(PRODUCT, system), f"A change to {ours.kind.agents:,} servers"
-        yield _Comparison(
-            task, _ms(ours), PEERS[system], _ms(theirs), ours.convergence_ms / theirs.convergence_ms
-        )
+        yield _Comparison(task, _ms(ours), PEERS[system], _ms(theirs), ours.convergence_ms / theirs.convergence_ms)
     calls = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
     for name in ("put", "get", "watch", "lock"):
         own_ms, peer_ms = (
@@ -279,8 +274,9 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
 def _headline(folder: Folder) -> str:
     rows = [(one.task, one.ours, f"{one.peer}: {one.theirs}", f"{one.ratio:.2f}") for one in _compare(folder)]
     full = _paragraph(
-        "In the rows about a change to many servers, the agents share one machine, so they neither check signatures nor "
-        f"write to disk. With both, and with one disk for all agents, the change takes {_ms(folder.row(FULL, tls=True))}."
+        "In the rows about a change to many servers, the agents share one machine, so they neither check signatures "
+        "nor write to disk. With both, and with one disk for all agents, the change takes "
+        f"{_ms(folder.row(FULL, tls=True))}."
     )
     return f"{markdown.table(('Measurement', 'Tiercast', 'Other system', 'Ratio'), rows)}\n\n{full}"
 

@@ -81,9 +81,7 @@ def _begin(world: cluster.World) -> None:
     until = time.monotonic() + ANSWERS_S
     while world.run("status").code:
         if time.monotonic() > until:
-            raise observe.UnseenError(
-                f"the server did not respond to `tiercast status` within {ANSWERS_S:g} s"
-            )
+            raise observe.UnseenError(f"the server did not respond to `tiercast status` within {ANSWERS_S:g} s")
 
 
 def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, variable: str = "") -> None:

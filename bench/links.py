@@ -86,9 +86,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
 @_TLS
 @_DIR
 @printing.output_option("table", "json")
-def idle(
-    form: str, sites: int, servers: int, seconds: float, tls: bool, directory: pathlib.Path | None
-) -> int:
+def idle(form: str, sites: int, servers: int, seconds: float, tls: bool, directory: pathlib.Path | None) -> int:
     """Measure the traffic and the CPU time that one idle server connection causes per hour."""
     tree = Tree(sites=sites, servers=servers, tls=tls, directory=directory)
     tree.check()
@@ -162,9 +160,7 @@ def _idle_figures(
         "ic_cpu_ms_per_child_and_hour": _cpu(used, tiercast_system.IC) * 1000 / hours,
         "agent_cpu_ms_per_child_and_hour": _cpu(used, running_system.AGENTS) * 1000 / hours,
         "mic_cpu_ms_per_child_and_hour": _cpu(used, running_system.PUBLISHER) * 1000 / hours,
-        "ic_rss_bytes": float(
-            max(process.rss_bytes for process in used if process.role == tiercast_system.IC)
-        ),
+        "ic_rss_bytes": float(max(process.rss_bytes for process in used if process.role == tiercast_system.IC)),
     }
 
 
@@ -234,9 +230,7 @@ async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.
                 seen = await _measure_reconnection(system, order, testbed)
                 foreign = round(watch.foreign(testbed), 3)
                 for name, value in _figures(seen).items():
-                    yield measures.Measure(
-                        bench="herd", case=case, figure=name, value=round(value, 3), foreign=foreign
-                    )
+                    yield measures.Measure(bench="herd", case=case, figure=name, value=round(value, 3), foreign=foreign)
 
 
 async def _measure_reconnection(

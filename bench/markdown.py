@@ -36,9 +36,7 @@ def page(result: saved.Saved, name: str, lacks: Mapping[str, str]) -> str:
 
 
 def _head(result: saved.Saved) -> Sequence[str]:
-    lines = [
-        "Made by `bench report --markdown` of the files beside it; [how to read it](../../../docs/bench.md)."
-    ]
+    lines = ["Made by `bench report --markdown` of the files beside it; [how to read it](../../../docs/bench.md)."]
     if result.where is not None:
         lines += [machine.words(result.where) + ".", "; ".join(result.where.versions.values()) + "."]
     return [*lines, *(f"**{words}**" for words in result.partial)]

@@ -79,9 +79,7 @@ async def _rotate(sites: int, directory: pathlib.Path) -> dict[str, float]:
     deps = context.Dependencies(
         system.cluster, roster.MIC_ID, roster.MIC, system.authority, role_types.load, clock, random
     )
-    store = await raft.open_store(
-        directory / "store", cluster=system.cluster, clock=clock, random=random, create=True
-    )
+    store = await raft.open_store(directory / "store", cluster=system.cluster, clock=clock, random=random, create=True)
     try:
         memory = startup.LocalState(
             high_water_mark.HighWater(disk.DirectoryDisk(directory / "mark")), system.seed, None
@@ -128,9 +126,7 @@ def _document(ctx: context.RequestContext, sites: int) -> str:
         document["structure"][site][servers[0]].append(f"ic-{site}")
         document["roles"][f"ic-{site}"] = {"type": "ic", "order": 1}
         for host, server in enumerate(servers, 1):
-            document["servers"][server] = {
-                "interfaces": {"lan": f"127.{1 + number // 250}.{number % 250}.{host}"}
-            }
+            document["servers"][server] = {"interfaces": {"lan": f"127.{1 + number // 250}.{number % 250}.{host}"}}
             document["roles"][f"shop-{server}"] = {"like": "shop"}
     return msgspec.json.encode(document).decode()
 
@@ -173,9 +169,7 @@ async def _deliver(
         for identity, body, (code, response) in zip(batch, bodies, responses, strict=True):
             assert not code, response
             assert (
-                secret_values.value_of(
-                    secret_transfer.Download(*reference).handle_response(identity, response) or b""
-                )
+                secret_values.value_of(secret_transfer.Download(*reference).handle_response(identity, response) or b"")
                 == value
             )
             frames = (

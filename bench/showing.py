@@ -69,9 +69,7 @@ class Showing:
         reason.
         """
         self.ended = True
-        partial = results.Partial(
-            partial=why, have=len(self._results) + len(self._figures), wanted=self._expected
-        )
+        partial = results.Partial(partial=why, have=len(self._results) + len(self._figures), wanted=self._expected)
         message("")
         if why:
             self._line(partial)

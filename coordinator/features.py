@@ -79,9 +79,7 @@ def parameters(
     return (Feature(since, "parameter", f"{role_type}.{path}", readers, matching) for path in paths)
 
 
-def behaviour(
-    since: int, description: str, readers: AffectedComponents = AffectedComponents.AGENT
-) -> Feature:
+def behaviour(since: int, description: str, readers: AffectedComponents = AffectedComponents.AGENT) -> Feature:
     """Describe a feature that the document does not show. The code that is about to use the feature checks it with
     `mic.config.known_versions`.
     """
@@ -181,12 +179,8 @@ URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 UPGRADE: Final = behaviour(5, "an upgrade through the tree", AffectedComponents.COORDINATOR)
 NOTIFICATIONS: Final = behaviour(6, "a receiver of notifications", AffectedComponents.COORDINATOR)
-RECEIVER_SETTINGS: Final = behaviour(
-    7, "a receiver with a new format or setting", AffectedComponents.COORDINATOR
-)
-UNVERIFIED_MAIL: Final = behaviour(
-    8, "a receiver with `insecure_skip_verify`", AffectedComponents.COORDINATOR
-)
+RECEIVER_SETTINGS: Final = behaviour(7, "a receiver with a new format or setting", AffectedComponents.COORDINATOR)
+UNVERIFIED_MAIL: Final = behaviour(8, "a receiver with `insecure_skip_verify`", AffectedComponents.COORDINATOR)
 UPLINK: Final = behaviour(6, "a limit for the uplink of the master site", AffectedComponents.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 COPY_TURNS: Final = behaviour(8, "turns among the copies of a role on one server")
@@ -211,9 +205,7 @@ def newer_features(kind: str, owner: str, protocol: int) -> tuple[tuple[str, Fea
     )
 
 
-def newer_parameters(
-    role_type: str, params: Mapping[str, Any], protocol: int
-) -> Iterator[tuple[str, Feature]]:
+def newer_parameters(role_type: str, params: Mapping[str, Any], protocol: int) -> Iterator[tuple[str, Feature]]:
     """Yield the path and the feature of each parameter in `params` that is newer than `protocol`."""
     for path, feature in newer_features("parameter", role_type, protocol):
         if any(map(feature.is_used_by, _values_at_path(params, path.split(".")))):
@@ -223,9 +215,7 @@ def newer_parameters(
 def newer_source_keys(source: Mapping[str, Any], protocol: int) -> Iterator[Feature]:
     """Yield the keys in the plain data of a source document that are newer than `protocol`."""
     for feature in IN_SOURCES:
-        if feature.since > protocol and any(
-            map(feature.is_used_by, _values_at_path(source, feature.name.split(".")))
-        ):
+        if feature.since > protocol and any(map(feature.is_used_by, _values_at_path(source, feature.name.split(".")))):
             yield feature
 
 

@@ -3,9 +3,7 @@
 # The document (rule S19). These limits are three times what a system of 10,000 servers needs.
 DOCUMENT_BYTES = 32 * 1024 * 1024
 COMPILE_CPU_S = 60  # several times what the most template steps of a document need
-COMPILE_BYTES_PER_S = (
-    100 * 1024
-)  # each such part of a source adds a second; YAML is read several times faster
+COMPILE_BYTES_PER_S = 100 * 1024  # each such part of a source adds a second; YAML is read several times faster
 COMPILE_MEMORY_BYTES = 2 * 1024**3  # a small source may expand to the largest document
 COMPILE_MEMORY_PER_BYTE = 200  # parsed YAML with its positions, for each byte of a source
 DOCUMENT_WARN_BYTES = 8 * 1024 * 1024
@@ -20,9 +18,7 @@ NODE_NAME_CHARACTERS = 120  # a file name may have 255 bytes, which leaves space
 FINDINGS = 200  # nobody reads more errors, and the response stays small
 OVERRIDE_DAYS = 30
 REMOVALS_UNSAID = 100  # removing more servers or roles than this, and most of them, needs confirmation
-PLAN_BYTES = (
-    16 * 1024 * 1024
-)  # a plan as data: about 20,000 changed roles, which fit into a response with the text
+PLAN_BYTES = 16 * 1024 * 1024  # a plan as data: about 20,000 changed roles, which fit into a response with the text
 PLAN_TEXT_BYTES = 6 * 1024 * 1024  # a plan as text, with --full
 FORECAST_PROGRAMS = 5_000  # listed by name in a forecast, in about 1 MiB of JSON; the others are counted
 
@@ -36,13 +32,9 @@ ASK_BYTES = DOCUMENT_BYTES + ASK_PART_BYTES  # the largest request is an upload
 REQUESTS_IN_FLIGHT = 64  # concurrent requests per connection and direction
 ASKS_WAITING = 512  # extra long polls per web role at a coordinator before 0.7.0
 LONG_POLLS = 32_000  # per web role, so that two accounts with the most watches leave room for others
-WAITING_REQUESTS = (
-    1_000  # long polls per account, other than watches; each change of the state wakes many of them
-)
+WAITING_REQUESTS = 1_000  # long polls per account, other than watches; each change of the state wakes many of them
 ASK_WAITING_BYTES = 16 * 1024  # per long poll
-FRAMES_PER_S = (
-    1_000  # on connections without user requests; a relay with 1,000 busy servers sends 20 roll-ups a second
-)
+FRAMES_PER_S = 1_000  # on connections without user requests; a relay with 1,000 busy servers sends 20 roll-ups a second
 FRAMES_AT_ONCE = 2_000  # the allowed burst: a table of acks, a chunked document and concurrent heartbeats
 WRITE_BUFFER_BYTES = (
     4 * 1024 * 1024
@@ -71,18 +63,12 @@ HELLO_S = 5.0  # a peer that has not sent its hello by then is disconnected
 DIAL_TIMEOUT_S = 3.0
 HANDSHAKE_S = 15.0  # the longest TLS handshake of a child, on a slow line or in an overloaded process
 CONNECT_PATIENCE_S = 5.0  # for commands: the web role restarts in one second, or in several under load
-CONNECT_AGAIN_S = (
-    0.15  # a refused connection is cheap, and a user waits at most this much longer than necessary
-)
+CONNECT_AGAIN_S = 0.15  # a refused connection is cheap, and a user waits at most this much longer than necessary
 BACKOFF_MIN_S = 0.2
 BACKOFF_CLAMP_MIN_S = 2.0
 BACKOFF_CLAMP_MAX_S = 30.0
-BACKOFF_BUSY_S = (
-    8.0  # for an overloaded parent, which then rejects about 200 handshakes a second of 1,000 children
-)
-BACKOFF_PEOPLE_S = (
-    0.5  # instead of 2 s for web roles and domain centres, which are few and keep users waiting
-)
+BACKOFF_BUSY_S = 8.0  # for an overloaded parent, which then rejects about 200 handshakes a second of 1,000 children
+BACKOFF_PEOPLE_S = 0.5  # instead of 2 s for web roles and domain centres, which are few and keep users waiting
 ROLLUP_FLUSH_S = 0.05
 ROLLUP_PROGRESS_S = 0.2  # the delay for acks that only show progress, while `ROLLUP_MANY` others are pending
 ROLLUP_MANY = 100  # each report costs the coordinator 0.1 ms, so a report should cover many servers
@@ -124,9 +110,7 @@ STORE_REQUESTS = 64  # results remembered per session: as many as it may have pe
 STORE_HISTORY_S = 600.0  # how far back a watch may start, subject to the byte limit below
 STORE_HISTORY_REVISIONS = 4096  # changes that are kept regardless of their age
 STORE_HISTORY_BYTES = 64 * 1024 * 1024  # about 75,000 changes of small keys
-STORE_WATCH_EVENTS = (
-    8192  # queued for one slow watcher, above the largest transaction; then the watch is reset
-)
+STORE_WATCH_EVENTS = 8192  # queued for one slow watcher, above the largest transaction; then the watch is reset
 STORE_WATCH_BYTES = 64 * 1024 * 1024
 
 # The users' own keys, below /kv/.
@@ -137,9 +121,7 @@ KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a
 KV_TXN_OPERATIONS = 128  # the same as etcd's default
 KV_PAGE_KEYS = 1000
 KV_EVENTS_PER_TURN = 500  # of a large change, before the event loop serves others; about a millisecond
-KV_TURN_PAUSE_S = (
-    0.001  # after such a part; without a real pause, the thread that syncs the log rarely gets the GIL
-)
+KV_TURN_PAUSE_S = 0.001  # after such a part; without a real pause, the thread that syncs the log rarely gets the GIL
 KV_DELETE_KEYS = 10_000  # per prefix deletion, which blocks other writes for about 50 ms
 KV_PAGE_BYTES = 4 * 1024 * 1024  # per response; other frames are sent between its chunks
 KV_LEASES = 12_000  # per account: 10,000 programs stay below the level at which a problem opens
@@ -153,17 +135,11 @@ KV_KEYS_PER_REQUEST = 200.0  # every further 200 keys in one read count as anoth
 PUBLISHED_BYTES = 64 * 1024 * 1024  # keys and values of one site; each of its servers holds them in memory
 PUBLISHED_KEYS = 100_000  # of one site; each costs about 500 bytes of memory on every server
 PUBLISHED_PREFIXES = 32  # every signed snapshot lists them all
-PUBLISHED_PART_BYTES = (
-    64 * 1024
-)  # in flight on one connection, and so the most that can queue ahead of a revision
+PUBLISHED_PART_BYTES = 64 * 1024  # in flight on one connection, and so the most that can queue ahead of a revision
 PUBLISHED_CONFIRM_S = 5.0  # between two signed confirmations of unchanged keys
 UPWARD_PREFIXES = 16  # in `keys.report`, and again in `keys.outbox`; every receipt lists them all
-UPWARD_POOL_BYTES = (
-    KV_QUOTA_BYTES // 2
-)  # for the keys that servers write, so that users' keys always have room
-UPWARD_RESERVE_BYTES = (
-    KV_QUOTA_BYTES // 16
-)  # besides the pool: once in equal shares, and once for large entries
+UPWARD_POOL_BYTES = KV_QUOTA_BYTES // 2  # for the keys that servers write, so that users' keys always have room
+UPWARD_RESERVE_BYTES = KV_QUOTA_BYTES // 16  # besides the pool: once in equal shares, and once for large entries
 OUTBOX_ENTRY_BYTES = 1024 * 1024  # also of a reported value; it fits into a store value
 OUTBOX_BYTES = 256 * 1024 * 1024  # undelivered, in one outbox of a server: 250,000 entries of 1 KiB
 OUTBOX_KEPT_S = 7 * 86400.0  # after the delivery, so that a weekly backup of the head office is enough
@@ -173,9 +149,7 @@ REPORT_BYTES = OUTBOX_ENTRY_BYTES + 64 * 1024  # under one prefix of a server; e
 KV_REPEATABLE = 200_000  # idempotency records per account, about 150 MB at every member; a session needs one
 
 # User accounts.
-PASSWORD_MEMORY_KIB = (
-    64 * 1024
-)  # makes guessing expensive: the second choice of RFC 9106, 266 ms per hash here
+PASSWORD_MEMORY_KIB = 64 * 1024  # makes guessing expensive: the second choice of RFC 9106, 266 ms per hash here
 PASSWORD_PASSES = 3
 PASSWORDS_AT_ONCE = 2  # each concurrent hash needs that much memory
 PASSWORDS_WAITING = 32  # the last login in the queue waits 5 s
@@ -246,9 +220,7 @@ EXEC_ORDER_S = 30.0  # from the server's ticket to the order that uses it; as lo
 EXEC_CALLER_S = 15.0  # the caller reads every two seconds, and may have to try another web role
 EXEC_SILENT_S = 60.0  # a session outlasts a line that is cut for less, including the time to reconnect
 EXEC_AT_ONCE = 100  # servers of one command, so that two such commands fit into the next limit
-EXEC_SESSIONS = (
-    256  # in the whole system, and as many connections; the coordinator buffers up to 320 KiB for each
-)
+EXEC_SESSIONS = 256  # in the whole system, and as many connections; the coordinator buffers up to 320 KiB for each
 EXEC_SERVER_SESSIONS = 16  # the server agent buffers up to EXEC_OUTPUT_BYTES for each
 EXEC_SERVER_CONNECTIONS = 32  # forwarded ones count separately, because a client may keep them idle for days
 

@@ -39,9 +39,7 @@ def assemble(
 ) -> None:
     """Unpack Tiercast and its dependencies into `folder`. A wheel that several platforms share is unpacked once."""
     unpacked = {
-        (_library(path, platform, by_platform), path)
-        for platform, paths in by_platform.items()
-        for path in paths
+        (_library(path, platform, by_platform), path) for platform, paths in by_platform.items() for path in paths
     }
     with tempfile.TemporaryDirectory() as scratch:
         (own,) = wheel.WheelBuilder(str(checkout)).build(directory=scratch, versions=["standard"])
@@ -66,9 +64,7 @@ def _library(
     return platform.architecture if is_shared else str(platform)
 
 
-def write_index(
-    folder: pathlib.Path, version: str, platforms: Sequence[wheels.Platform], python: str = ""
-) -> bytes:
+def write_index(folder: pathlib.Path, version: str, platforms: Sequence[wheels.Platform], python: str = "") -> bytes:
     """Write the file that describes the release in `folder` and lists its files, and return its content. `python` is
     the version of the interpreter that the release carries.
     """

@@ -144,8 +144,7 @@ def copy(python: Interpreter, target: pathlib.Path) -> None:
         strip([binary])
         named = {match.decode() for match in re.findall(rb"lib[\w.+-]+\.so[.\d]+(?=\0)", binary.read_bytes())}
         binaries += [
-            pathlib.Path(shutil.copy(unused.pop(library), target / "lib"))
-            for library in sorted(named & unused.keys())
+            pathlib.Path(shutil.copy(unused.pop(library), target / "lib")) for library in sorted(named & unused.keys())
         ]
 
 

@@ -28,9 +28,7 @@ def write(folder: pathlib.Path, others: Iterable[pathlib.Path]) -> None:
         files = [path for path in sorted(package.rglob("*")) if path.is_file()]
         texts = [_text(path) for path in files if _LICENCE.search(str(path.relative_to(package)))]
         name = about["License-Expression"] or about["License"]
-        sections[f"{about['Name']} {about['Version']}"] = "\n\n".join(
-            [f"License: {name}", *texts] if name else texts
-        )
+        sections[f"{about['Name']} {about['Version']}"] = "\n\n".join([f"License: {name}", *texts] if name else texts)
     for path in sorted(folder.glob("lib/any/coordinator/**/*")):
         if path.is_file() and _LICENCE.search(path.name) and path.suffix != ".py":
             sections[str(path.relative_to(folder))] = _text(path)

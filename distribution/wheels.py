@@ -127,9 +127,7 @@ def lock(checkout: pathlib.Path) -> None:
         for platform in (Platform(one, python) for one in ARCHITECTURES for python in PYTHONS):
             versions = needed(checkout, platform)
             present = best((path.name for path in folder.iterdir()), platform, versions)
-            _download(
-                folder, platform, (f"{one}=={versions[one]}" for one in versions.keys() - present.keys())
-            )
+            _download(folder, platform, (f"{one}=={versions[one]}" for one in versions.keys() - present.keys()))
         lines = [f"{pins.digest(path)}  {path.name}\n" for path in sorted(folder.iterdir())]
     LOCK.write_text("".join(["# Every wheel of a release. Made by `make lock`.\n", *lines]), encoding="utf-8")
 

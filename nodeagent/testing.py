@@ -289,7 +289,10 @@ class Node:
 
     def _check_ports(self) -> None:
         for port in self._ports():
-            message = f"the type's `ports` function lists {port}, but the healthy role does not accept connections on {self.address}:{port}"
+            message = (
+                f"the type's `ports` function lists {port}, but the healthy role does not accept connections on "
+                f"{self.address}:{port}"
+            )
             assert _accepts_connections(self.address, port), message
 
 

@@ -32,7 +32,9 @@ SUITE_TIMEOUT_S = {
     "released": 480,
     "integration": 300,
 }
-"""Seconds after which a test of a suite is taken to hang, on the busiest machine; in the order in which the suites run in one process."""
+"""Seconds after which a test of a suite is taken to hang, on the busiest machine; in the order in which the suites run
+in one process.
+"""
 
 MACHINE = "integration"
 FREE = (
@@ -147,9 +149,7 @@ class SuiteTable:
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("seconds per suite")
         for suite in filter(self.tests.get, SUITE_TIMEOUT_S):
-            terminalreporter.write_line(
-                f"{suite:<12} {self.tests[suite]:>5} tests {self.seconds[suite]:>7.1f} s"
-            )
+            terminalreporter.write_line(f"{suite:<12} {self.tests[suite]:>5} tests {self.seconds[suite]:>7.1f} s")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -161,12 +161,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if (
-        signal.getsignal(signal.SIGINT) is signal.SIG_IGN
-    ):  # a shell does that to what it runs in the background
-        signal.signal(
-            signal.SIGINT, signal.default_int_handler
-        )  # and whatever a test starts would inherit it
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to what it runs in the background
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # and whatever a test starts would inherit it
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("other")
     if not hasattr(config, "workerinput"):
@@ -292,7 +288,9 @@ def anyio_backend() -> str:
 
 @pytest.fixture(scope="session", autouse=True)
 def cached_entry_points() -> Iterator[None]:
-    """Read the metadata of the installed packages once instead of for every command, unless a test changes `sys.path`."""
+    """Read the metadata of the installed packages once instead of for every command, unless a test changes
+    `sys.path`.
+    """
     read, usual_path = importlib.metadata.entry_points, list(sys.path)
     cached = functools.cache(read)
 

@@ -1,7 +1,7 @@
 """The clients for asyncio programs. They have the same methods as the blocking clients, and run the same code.
 
-Cancelling a call ends its wait at the coordinator and releases its lease, lock or outbox entry. If you cancel a call that makes a
-change, the coordinator may still make the change.
+Cancelling a call ends its wait at the coordinator and releases its lease, lock or outbox entry. If you cancel a call
+that makes a change, the coordinator may still make the change.
 """
 
 import asyncio
@@ -57,9 +57,7 @@ class _Asyncio:
 
         # The loop reports sockets before timers, so a response that arrived while the loop was busy still counts.
         (loop.add_writer if write else loop.add_reader)(descriptor, functools.partial(wake, result=True))
-        timer = (
-            None if timeout_s is None else loop.call_later(timeout_s, functools.partial(wake, result=False))
-        )
+        timer = None if timeout_s is None else loop.call_later(timeout_s, functools.partial(wake, result=False))
         try:
             if not await is_ready:
                 raise TimeoutError("timed out")
@@ -97,9 +95,7 @@ async def _handle(
     if inspect.iscoroutinefunction(process):
         result: object = process(entry)
     else:
-        call = asyncio.wrap_future(
-            thread.submit(contextvars.copy_context().run, entries.call_handler, process, entry)
-        )
+        call = asyncio.wrap_future(thread.submit(contextvars.copy_context().run, entries.call_handler, process, entry))
         try:
             result = await asyncio.shield(call)
         except asyncio.CancelledError:
@@ -117,7 +113,9 @@ async def _handle(
 
 
 async def _await_future(future: concurrent.futures.Future[object]) -> object:
-    """Await a future that a handler has returned. `asyncio.wrap_future` can hang if the future holds `StopIteration`."""
+    """Await a future that a handler has returned. `asyncio.wrap_future` can hang if the future holds
+    `StopIteration`.
+    """
     finished: concurrent.futures.Future[None] = concurrent.futures.Future()
     finished.set_running_or_notify_cancel()
     future.add_done_callback(lambda _future: finished.set_result(None))
@@ -131,9 +129,7 @@ async def _await_future(future: concurrent.futures.Future[object]) -> object:
 class _LoopClient:
     """Sends the requests of a blocking function from the event loop, so that a cancellation interrupts them."""
 
-    def __init__(
-        self, system: contexts.Context, loop: asyncio.AbstractEventLoop, stop: asyncio.Future[None]
-    ) -> None:
+    def __init__(self, system: contexts.Context, loop: asyncio.AbstractEventLoop, stop: asyncio.Future[None]) -> None:
         self._api = transport.Transport(transport.connect(system), 0.0, runtime=_ASYNCIO)
         self._loop, self._stop = loop, stop
         self.place = self._api.place
@@ -243,9 +239,7 @@ class Client:
             stop.set_result(None)
             await asyncio.gather(waiting, return_exceptions=True)
 
-    async def watch(
-        self, key: str, *, prefix: bool = False, revision: int = 0
-    ) -> AsyncIterator[client.Changes]:
+    async def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> AsyncIterator[client.Changes]:
         """Yield the current keys and then their changes. This is the asyncio form of `tiercast.Client.watch`."""
         with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
             while True:

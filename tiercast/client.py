@@ -124,9 +124,7 @@ class Client:
 
         Raises `UsageError` if `process` is a coroutine function or a generator, whose work this client cannot wait for.
         """
-        return entries.take(
-            self._api, prefix, process, ttl, follow=follow, batch=batch, keep_going=keep_going
-        )
+        return entries.take(self._api, prefix, process, ttl, follow=follow, batch=batch, keep_going=keep_going)
 
     # --- leases, locks and elections ----------------------------------------------------------------------------------
 

@@ -52,8 +52,8 @@ class _Slot:
         self.lock = threading.Lock()
 
     def forget(self, ended: direct_connection.Connection, now: float) -> None:
-        """Plan the attempt after a connection has ended. One silence is probably a frozen coordinator. Repeated silences
-        suggest a path that drops large packets, so they count as failed attempts.
+        """Plan the attempt after a connection has ended. One silence is probably a frozen coordinator. Repeated
+        silences suggest a path that drops large packets, so they count as failed attempts.
         """
         self.connection, self.next_attempt_at = None, ended.opened_at + STABLE_S
         self.silences = ended.fell_silent + (self.silences if now - ended.opened_at < LASTING_S else 0)
@@ -114,9 +114,7 @@ class Channel:
         """Return a context manager that yields whether the caller may use a direct connection."""
         return _Use(self._busy_threads if runtime is runtimes.BLOCKING else set())
 
-    async def connection(
-        self, runtime: runtimes.Runtime, wait_s: float
-    ) -> direct_connection.Connection | None:
+    async def connection(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
         """Return the caller's connection, or None if the caller must use HTTPS. Unless the last attempt to connect has
         failed, wait until `wait_s` seconds after the start of the current attempt.
         """
@@ -148,15 +146,15 @@ class Channel:
             self.close()
             self._process, self._busy_threads = ownership.current_process(), set()
         if runtime is runtimes.BLOCKING:
-            return self._slots.get(None) or self._slots.setdefault(
-                None, _Slot(direct_connection.ThreadConnection)
-            )
+            return self._slots.get(None) or self._slots.setdefault(None, _Slot(direct_connection.ThreadConnection))
         loop, kind = _running_loop()()
         owner = weakref.ref(loop)
         return self._slots.get(owner) or self._slots.setdefault(owner, self._take_orphan() or _Slot(kind))
 
     def _take_orphan(self) -> _Slot | None:
-        """Return the slot of an event loop that has been closed or dropped, so that the next loop needs no new connection."""
+        """Return the slot of an event loop that has been closed or dropped, so that the next loop needs no new
+        connection.
+        """
         owner: Any
         for owner in list(self._slots):
             has_ended = owner is not None and ((loop := owner()) is None or loop.is_closed())
@@ -240,7 +238,9 @@ class Channel:
 
 @functools.cache
 def _running_loop() -> Callable[[], tuple[Hashable, _Kind]]:
-    """Return a function that gives the running loop and its kind of connection. A blocking program never imports asyncio."""
+    """Return a function that gives the running loop and its kind of connection. A blocking program never imports
+    asyncio.
+    """
     from tiercast import direct_loop  # noqa: PLC0415 as above
 
     return direct_loop.identify_loop

@@ -103,9 +103,7 @@ class Connection:
 
         With `extend`, the time starts again whenever a part of a large frame arrives, so a slow line is no failure.
         """
-        if exchange.is_stream and ownership.is_foreign(
-            self._socket
-        ):  # the program has run since the last response
+        if exchange.is_stream and ownership.is_foreign(self._socket):  # the program has run since the last response
             raise ConnectionError(self.failure or "the connection belongs to another process")
         left_s = timeout_s
         while not exchange.responses and not self.failure:
@@ -129,9 +127,7 @@ class Connection:
         """Forget a request, and cancel it if it is unfinished. This never waits, so a finalizer may call it."""
         if exchange.is_finished:
             self._exchanges.pop(exchange.number, None)
-            if (
-                not self._is_retired
-            ):  # checked afterwards, so that `retire` or this call sees an idle connection
+            if not self._is_retired:  # checked afterwards, so that `retire` or this call sees an idle connection
                 return
         if self._process == ownership.current_process():
             self._abandoned.append(exchange)
@@ -173,9 +169,7 @@ class Connection:
                 action(*arguments)
             except (OSError, errors.ProtocolError) as error:
                 self._fail(
-                    error.message
-                    if isinstance(error, errors.ProtocolError)
-                    else connections.failure_reason(error)
+                    error.message if isinstance(error, errors.ProtocolError) else connections.failure_reason(error)
                 )
             except BaseException:
                 self._fail("a call was interrupted")

@@ -14,9 +14,7 @@ from coordinator.client.portable import ownership
 from tiercast import direct_connection
 
 COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
-TIMER_S = (
-    2 * direct_connection.CHECK_S
-)  # a wait gets its timer only this long before its end, so most need none
+TIMER_S = 2 * direct_connection.CHECK_S  # a wait gets its timer only this long before its end, so most need none
 
 
 class LoopConnection(direct_connection.Connection):

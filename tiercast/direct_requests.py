@@ -38,16 +38,16 @@ def translate(ask: api_client.Ask) -> Request | None:
 
 
 def put(key: object, value: object, lease: object, request_id: str) -> Request | None:
-    """Return the request for a put with ordinary arguments. Other puts are sent as transactions, which check everything."""
+    """Return the request for a put with ordinary arguments. Other puts are sent as transactions, which check
+    everything.
+    """
     if type(key) is not str or type(lease) is not int or lease not in _LEASES:
         return None
     try:
         data = value.encode() if type(value) is str else value
         if type(data) is not bytes or len(data) > limits.STORE_VALUE_BYTES or len(key) > _KEY_CHARACTERS:
             return None
-        return Request(
-            _PUT, _encode(frames.PutBody(key.encode(), data, lease, request_id, "base64")), request_id
-        )
+        return Request(_PUT, _encode(frames.PutBody(key.encode(), data, lease, request_id, "base64")), request_id)
     except UnicodeEncodeError:
         return None
 
@@ -89,9 +89,7 @@ def _translate_change(ask: api_client.Ask) -> Request | None:
         txn = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kv.Txn), request=key)
         return Request(base.Verb.KV_TXN, msgspec.json.encode(txn), key)
     if ask.path == _GRANT:
-        return Request(
-            base.Verb.KV_GRANT, msgspec.json.encode(msgspec.json.decode(ask.body, type=kv.Grant)), key
-        )
+        return Request(base.Verb.KV_GRANT, msgspec.json.encode(msgspec.json.decode(ask.body, type=kv.Grant)), key)
     if match := _LEASE_PATH.fullmatch(ask.path):
         return Request(_LEASE_VERBS[match[2]], msgspec.json.encode({"lease": int(match[1])}), key)
     return None

@@ -95,9 +95,7 @@ def take(  # noqa: PLR0913 the options of `Client.take`
         finish()
 
     try:
-        return runtimes.run(
-            consume(api, prefix, handle, ttl_s, taking.ConsumerOptions(follow, batch, keep_going))
-        )
+        return runtimes.run(consume(api, prefix, handle, ttl_s, taking.ConsumerOptions(follow, batch, keep_going)))
     except _StopIterationError as error:
         original = error.original
     raise original
@@ -133,9 +131,7 @@ async def consume(
                 await api.pause()
                 taken = kv.Taken()
             if taken.item is not None and lease is not None:
-                finished, failure = await _process(
-                    consumer, (taken.item, *taken.following), lease, handle, manner
-                )
+                finished, failure = await _process(consumer, (taken.item, *taken.following), lease, handle, manner)
                 count, first_failure = count + finished, first_failure or failure
     finally:
         if lease is not None and not lease.is_inherited:
@@ -158,9 +154,7 @@ async def _process(
             return count, None
         key = item.name
         try:
-            await handle(
-                Entry(key.rpartition("/")[2], key, item.data, lease), functools.partial(consumer.finish, key)
-            )
+            await handle(Entry(key.rpartition("/")[2], key, item.data, lease), functools.partial(consumer.finish, key))
         except Exception as error:
             kind = type(error.original if isinstance(error, _StopIterationError) else error)
             consumer.fail(key, f"the handler raised {kind.__name__}")  # its message may quote the entry

@@ -25,9 +25,7 @@ from coordinator.client.portable import ownership, runtimes
 from tiercast import direct_requests, transactions, transport
 
 RENEWALS = 3  # per time to live, at least
-FAILOVER_S = (
-    15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve
-)
+FAILOVER_S = 15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve
 SHORTEST_INTERVAL_S = 1.0
 ATTEMPTS = 20  # per time to live, while no renewal succeeds
 _FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
@@ -295,9 +293,7 @@ class Lock:
         request = direct_requests.Request(frames.TURN, msgspec.json.encode(turn))
         try:
             answer = await api.call_directly(request, wait_s + polling.SLACK_S)
-        except (
-            errors.UnknownOutcomeError
-        ):  # the key is still in the queue, and the caller reads the queue again
+        except errors.UnknownOutcomeError:  # the key is still in the queue, and the caller reads the queue again
             return False
         except errors.TiercastError as error:
             raise transport.to_typed_error(error) from None

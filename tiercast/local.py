@@ -16,8 +16,8 @@ from tiercast import items, transactions
 
 
 class Local:
-    """Reads published keys and the configuration from the server agent on this machine. It also writes reported keys and
-    outbox entries. Both work even while the server cannot reach the coordinator.
+    """Reads published keys and the configuration from the server agent on this machine. It also writes reported keys
+    and outbox entries. Both work even while the server cannot reach the coordinator.
     """
 
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
@@ -84,9 +84,7 @@ class Local:
         """Append several entries, given by their IDs, in order and with far fewer disk writes than `send` needs. If the
         call fails, leading entries may have been stored, and you can safely repeat the whole call.
         """
-        return runtimes.run(
-            send_many(agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry), prefix, entries)
-        )
+        return runtimes.run(send_many(agent.Sending(runtimes.BLOCKING, self.path, 0.0, retry), prefix, entries))
 
     def _write(self, kind: str, key: str, value: str | bytes, wait_s: float) -> kv.LocalWrite:
         return runtimes.run(write(runtimes.BLOCKING, self.path, kind, key, value, wait_s))
@@ -114,17 +112,13 @@ async def write(
     return msgspec.json.decode(line, type=kv.LocalWrite)
 
 
-async def send(
-    sending: agent.Sending, prefix: str, value: str | bytes, sender_id: str | None
-) -> kv.LocalWrite:
+async def send(sending: agent.Sending, prefix: str, value: str | bytes, sender_id: str | None) -> kv.LocalWrite:
     transactions.check_key(prefix)
     with local_socket.converting_errors():
         return msgspec.json.decode(await sending.send(prefix, value, sender_id), type=kv.LocalWrite)
 
 
-async def send_many(
-    sending: agent.Sending, prefix: str, entries: Mapping[str, str | bytes]
-) -> list[kv.LocalWrite]:
+async def send_many(sending: agent.Sending, prefix: str, entries: Mapping[str, str | bytes]) -> list[kv.LocalWrite]:
     transactions.check_key(prefix)
     with local_socket.converting_errors():
         lines = await sending.send_many(prefix, entries)

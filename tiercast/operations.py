@@ -38,9 +38,7 @@ async def _read(api: transport.Transport, key: str, *, prefix: bool, revision: i
     transactions.check_key(key)
     if revision < 0:
         raise errors.UsageError(f"a revision must not be negative: {revision}")
-    return items.name_listing_keys(
-        await key_requests.read_all(api.read, {"key": key, "prefix": prefix}, revision)
-    )
+    return items.name_listing_keys(await key_requests.read_all(api.read, {"key": key, "prefix": prefix}, revision))
 
 
 async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
@@ -50,9 +48,7 @@ async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
 async def get(api: transport.Transport, key: str, *, revision: int = 0) -> kv.Item | None:
     if revision or (request := direct_requests.get(key)) is None:
         return next(iter((await _read(api, key, prefix=False, revision=revision)).items), None)
-    found = (
-        (await api.read_either(request, lambda: key_requests.get("keys", {"key": key}))).as_(kv.Ranged).items
-    )
+    found = (await api.read_either(request, lambda: key_requests.get("keys", {"key": key}))).as_(kv.Ranged).items
     return items.with_name(found[0]) if found else None
 
 
@@ -66,9 +62,7 @@ async def put(
     if ttl is not None:
         transactions.check_value_size(value)
         if lease:
-            raise errors.UsageError(
-                "`lease` and `ttl` cannot be used together", hint="pass only one of the two"
-            )
+            raise errors.UsageError("`lease` and `ttl` cannot be used together", hint="pass only one of the two")
         transactions.check_key(key)
         lease = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl})).as_(kv.Lease).lease
     with sessions.Call() as call:
@@ -99,9 +93,7 @@ async def txn(
     return msgspec.structs.replace(done, responses=tuple(map(items.name_listing_keys, responses)))
 
 
-async def poll(
-    api: transport.Transport, key: str, *, prefix: bool = False, revision: int = 0
-) -> Changes | None:
+async def poll(api: transport.Transport, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
     transactions.check_key(key)
     try:
         if revision:
@@ -114,14 +106,10 @@ async def poll(
             raise
         await api.pause()
         return None
-    return Changes(
-        current.revision, tuple(kv.Event(type="put", item=item) for item in current.items), reset=True
-    )
+    return Changes(current.revision, tuple(kv.Event(type="put", item=item) for item in current.items), reset=True)
 
 
-async def wait_published(
-    api: transport.Transport, key: str, revision: int, *, timeout: float = 60.0
-) -> kv.Delivery:
+async def wait_published(api: transport.Transport, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:
     return await key_requests.wait_for_delivery(api.send, key, revision, timeout, time.monotonic)
 
 
@@ -132,9 +120,7 @@ async def leader(api: transport.Transport, election: str) -> kv.Item | None:
     return oldest if oldest is not None and key_requests.is_contender(election, oldest) else None
 
 
-async def services(
-    api: transport.Transport, template: str = "", *, site: str = ""
-) -> service_messages.ServiceList:
+async def services(api: transport.Transport, template: str = "", *, site: str = "") -> service_messages.ServiceList:
     return await service_requests.fetch_pages(api.send, template, site)
 
 
@@ -184,11 +170,7 @@ def _check_migration(planned: base.Planned) -> None:
     offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
     final = next((step.final for step in planned.steps if step.final), "")
     if offline or final:
-        risk = (
-            f"would wait for {wording.listing(offline)} (offline)"
-            if offline
-            else f"cannot be undone: {final}"
-        )
+        risk = f"would wait for {wording.listing(offline)} (offline)" if offline else f"cannot be undone: {final}"
         raise errors.RefusedError(
             f"the change was not started, because its {len(planned.steps)}-step migration {risk}",
             hint=f"to start the migration anyway, pass steps={len(planned.steps)}",

@@ -43,9 +43,7 @@ class Registration:
             )
         ended = self._ended = threading.Event()
         await self._register(self._api.on(runtime), ended)
-        threading.Thread(
-            target=self._maintain, args=(ended,), name="tiercast registration", daemon=True
-        ).start()
+        threading.Thread(target=self._maintain, args=(ended,), name="tiercast registration", daemon=True).start()
 
     async def end(self, runtime: runtimes.Runtime) -> None:
         """Delete the key through a runtime. If no coordinator responds, the key expires instead."""

@@ -86,9 +86,7 @@ def _of_stages(poller: polling.Poller, applied: base.Applied, deadline: float) -
     return outcome.Outcome("running" if view.state == "done" else view.state, view.reason)
 
 
-def _of_migration(
-    poller: polling.Poller, migration: waiting.MigrationWatcher, deadline: float
-) -> outcome.Outcome:
+def _of_migration(poller: polling.Poller, migration: waiting.MigrationWatcher, deadline: float) -> outcome.Outcome:
     reason = migration_text.NOT_REPORTED
     for latest in migration.views(deadline):
         reason = migration_text.line(latest, poller.clock.wall())

@@ -56,9 +56,7 @@ def check_value_size(value: object) -> None:
         value = value.encode(errors="replace")
     size_bytes = memoryview(value).nbytes if isinstance(value, bytes | bytearray | memoryview) else 0
     if size_bytes > limits.STORE_VALUE_BYTES:
-        raise errors.TooLargeError(
-            f"the value is too large: {size_bytes} bytes (limit {limits.STORE_VALUE_BYTES})"
-        )
+        raise errors.TooLargeError(f"the value is too large: {size_bytes} bytes (limit {limits.STORE_VALUE_BYTES})")
 
 
 def _encode(data: object, description: str) -> str:
@@ -85,9 +83,7 @@ def _number(number: object, description: str) -> int:
 
 def _check_choice(word: object, choices: tuple[str, ...], description: str) -> None:
     if word not in choices:
-        raise errors.UsageError(
-            f"{word!r} is not a valid {description} (use one of {', '.join(map(repr, choices))})"
-        )
+        raise errors.UsageError(f"{word!r} is not a valid {description} (use one of {', '.join(map(repr, choices))})")
 
 
 def _condition(compare: object) -> kv.Compare:
@@ -107,16 +103,12 @@ def _condition(compare: object) -> kv.Compare:
 
 def _operation(operation: object) -> kv.Operation:
     if not isinstance(operation, Operation):
-        raise errors.UsageError(
-            f"an operation must be a tiercast.Put, Delete or Get, not {type(operation).__name__}"
-        )
+        raise errors.UsageError(f"an operation must be a tiercast.Put, Delete or Get, not {type(operation).__name__}")
     key = _encode(operation.key, "a key")
     if isinstance(operation, Put):
         value, lease = _encode(operation.value, "a value"), _number(operation.lease, "the id of a lease")
         return kv.Operation(op="put", key=key, value=value, lease=lease)
-    return kv.Operation(
-        op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix
-    )
+    return kv.Operation(op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix)
 
 
 def request(compare: Sequence[Compare], success: Sequence[Operation], failure: Sequence[Operation]) -> kv.Txn:
@@ -139,7 +131,7 @@ def responses(sent: kv.Txn, done: kv.Done) -> tuple[kv.Response, ...]:
     if all(operation.op == "put" for operation in operations):
         return tuple(kv.Response(op="put") for _ in operations)
     raise errors.UnknownOutcomeError(
-        f"the transaction ran its `{'success' if done.succeeded else 'failure'}` operations at revision {done.revision}, "
-        "but their results were lost",
+        f"the transaction ran its `{'success' if done.succeeded else 'failure'}` operations at revision "
+        f"{done.revision}, but their results were lost",
         hint="read the keys instead of running the transaction again",
     )

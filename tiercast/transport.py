@@ -1,7 +1,8 @@
 """Adds retries and specific error classes to the HTTPS client that the command line uses, for either runtime.
 
 A request for keys or leases goes over a direct connection to the coordinator if there is one, and otherwise over HTTPS.
-Every attempt to send a change carries the same idempotency key on both paths, so the coordinator makes the change at most once.
+Every attempt to send a change carries the same idempotency key on both paths, so the coordinator makes the change at
+most once.
 """
 
 import contextlib
@@ -24,9 +25,7 @@ REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten min
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
 _ToAsk = Callable[[], api_client.Ask]
-_CLASSES = {
-    kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
-}
+_CLASSES = {kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__}
 
 
 class InvalidDocumentError(errors.TiercastError):
@@ -130,20 +129,16 @@ class Transport:
             return await self._client.send(self.runtime, ask)
         return self._client.call(ask)
 
-    async def call_directly(
-        self, request: direct_requests.Request, timeout_s: float
-    ) -> api_client.Answer | None:
-        """Send a request over the direct connection. Return None if there is no such connection or the coordinator is no
-        longer active, so that the request has had no effect.
+    async def call_directly(self, request: direct_requests.Request, timeout_s: float) -> api_client.Answer | None:
+        """Send a request over the direct connection. Return None if there is no such connection or the coordinator is
+        no longer active, so that the request has had no effect.
 
         Raises `ProblemError` if the request is rejected, and `UnknownOutcomeError` if its response is lost.
         """
         if self.channel is None:
             return None
         with self.channel.using(self.runtime) as is_allowed:
-            connection = (
-                await self.channel.connection(self.runtime, direct.CALL_WAIT_S) if is_allowed else None
-            )
+            connection = await self.channel.connection(self.runtime, direct.CALL_WAIT_S) if is_allowed else None
             if connection is None:
                 return None
             exchange = connection.start(request)
@@ -212,7 +207,9 @@ class Transport:
         call: sessions.Call | None = None,
         timeout_s: float = api_client.ANSWER_S,
     ) -> api_client.Answer:
-        """Like `send`, for a request in its forms for a direct connection and for HTTPS. The latter is built on demand."""
+        """Like `send`, for a request in its forms for a direct connection and for HTTPS. The latter is
+        built on demand.
+        """
         timeout_s = min(timeout_s, self._response_s)
         sent = time.monotonic()
         deadline = sent + self._retry_s
@@ -223,9 +220,7 @@ class Transport:
             except errors.TiercastError as cause:
                 error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
             if is_unanswered and to_ask().method != "GET":
-                error = errors.UnknownOutcomeError(
-                    f"{error.message}; the change may or may not have been made"
-                )
+                error = errors.UnknownOutcomeError(f"{error.message}; the change may or may not have been made")
             if isinstance(error, errors.UnknownOutcomeError):
                 unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
@@ -243,28 +238,22 @@ class Transport:
     async def read_either(
         self, request: direct_requests.Request | None, to_ask: _ToAsk, timeout_s: float = api_client.ANSWER_S
     ) -> api_client.Answer:
-        """Like `read`, with the arguments of `send_either`. The active coordinator also gets every request that fails on
-        the standby, so the errors are always its own.
+        """Like `read`, with the arguments of `send_either`. The active coordinator also gets every request that fails
+        on the standby, so the errors are always its own.
         """
         if self.channel is not None and self.channel.standbys and request is not None:
             with self.channel.using(self.runtime) as is_allowed, contextlib.suppress(OSError):
-                if is_allowed and (
-                    connection := await self.channel.standby(self.runtime, direct.CALL_WAIT_S)
-                ):
+                if is_allowed and (connection := await self.channel.standby(self.runtime, direct.CALL_WAIT_S)):
                     exchange = connection.start(request)
                     try:
-                        response = await connection.receive(
-                            exchange, min(timeout_s, self._response_s), extend=True
-                        )
+                        response = await connection.receive(exchange, min(timeout_s, self._response_s), extend=True)
                     finally:
                         connection.finish(exchange)
                     if not response.code:
                         return to_answer(response)
         return await self.send_either(request, to_ask, None, timeout_s)
 
-    async def submit(
-        self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None
-    ) -> api_client.Answer:
+    async def submit(self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None) -> api_client.Answer:
         """Send a POST request with a JSON body and a new idempotency key. Raises the same errors as `send`."""
         data = b"" if body is None else msgspec.json.encode(body)
         with sessions.Call() as call:

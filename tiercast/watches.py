@@ -18,9 +18,7 @@ class Watch:
     or repeated when the path changes.
     """
 
-    def __init__(
-        self, key: str, revision: int, *, prefix: bool, on_outage: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, key: str, revision: int, *, prefix: bool, on_outage: Callable[[], None] = lambda: None) -> None:
         transactions.check_key(key)
         self._on_outage = on_outage
         self._key, self._prefix, self._revision = key, prefix, revision
@@ -78,9 +76,7 @@ class Watch:
                 return
             self._on_outage()
             await api.pause()
-        if self._revision and (
-            request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)
-        ):
+        if self._revision and (request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)):
             self._stream = connection, connection.start(request)
 
     async def _connection(
@@ -95,11 +91,7 @@ class Watch:
         return standby or active
 
     async def _standby(self, api: transport.Transport, wait_s: float) -> direct_connection.Connection | None:
-        return (
-            None
-            if self._needs_active or api.channel is None
-            else await api.channel.standby(api.runtime, wait_s)
-        )
+        return None if self._needs_active or api.channel is None else await api.channel.standby(api.runtime, wait_s)
 
     async def _read_stream(
         self,

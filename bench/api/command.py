@@ -97,9 +97,7 @@ def api(servers: int, sites: int, document: int, viewers: int, runs: int, output
 def _measures(row: Row, foreign: float) -> list[measures.Measure]:
     figures = {"median_ms": row.median_ms, "worst_ms": row.worst_ms, "cpu_us": row.cpu_ms * 1000}
     return [
-        measures.Measure(
-            bench="api", case=row.what, figure=name, value=round(value, 3), foreign=round(foreign, 3)
-        )
+        measures.Measure(bench="api", case=row.what, figure=name, value=round(value, 3), foreign=round(foreign, 3))
         for name, value in figures.items()
     ]
 
@@ -152,9 +150,7 @@ async def _documents(system: stand.Stand, size: tuple[int, int], runs: int) -> l
         ]
 
 
-async def _post(
-    session: aiohttp.ClientSession, path: str, body: bytes, headers: dict[str, str]
-) -> dict[str, str]:
+async def _post(session: aiohttp.ClientSession, path: str, body: bytes, headers: dict[str, str]) -> dict[str, str]:
     async with session.post(f"{CFG}/{path}", data=body, headers=headers) as response:
         assert response.status < 300, await response.text()
         result: dict[str, str] = await response.json()
@@ -191,9 +187,7 @@ async def _status(system: stand.Stand, servers: int, runs: int) -> list[Row]:
         )
     )
     async with stand.serving(system) as client, client() as session:
-        rows.append(
-            await _timed(f"status: {servers} servers", runs, lambda: _get(session, "status"), "over HTTP")
-        )
+        rows.append(await _timed(f"status: {servers} servers", runs, lambda: _get(session, "status"), "over HTTP"))
     return rows
 
 
@@ -210,9 +204,7 @@ async def _events(system: stand.Stand, viewers: int, runs: int) -> Row:
         client() as session,
         contextlib.AsyncExitStack() as open_streams,
     ):
-        streams = [
-            await open_streams.enter_async_context(session.get(f"{CFG}/events")) for _ in range(viewers)
-        ]
+        streams = [await open_streams.enter_async_context(session.get(f"{CFG}/events")) for _ in range(viewers)]
         await asyncio.gather(*(_until(client_response, b"event: state") for client_response in streams))
         before = system.link.requests
 

@@ -27,9 +27,7 @@ SERVERS_PER_SITE = 10
 ROUND_TRIP_S = 0.05
 REPEATS = 5
 _RESULT = msgspec.json.encode(
-    job_messages.Result(
-        job_messages.Run("0" * 16, job_messages.REQUEST, 1.0, job_messages.SUCCEEDED), "x" * 1024
-    )
+    job_messages.Result(job_messages.Run("0" * 16, job_messages.REQUEST, 1.0, job_messages.SUCCEEDED), "x" * 1024)
 )
 
 
@@ -60,9 +58,7 @@ async def _measure(servers: int) -> tuple[float, float]:
     template = model.Template(type=references.JOB, params={"command": ["df"]})
     roles = [name for name, role in document.roles.items() if role.like]
     samples = []
-    async with stand.running_mic(
-        msgspec.structs.replace(document, templates={"service": template})
-    ) as system:
+    async with stand.running_mic(msgspec.structs.replace(document, templates={"service": template})) as system:
         system.everyone(linked=True)
         requests = system.served.ctx.servers
         requests.send = functools.partial(_respond, requests)  # type: ignore[method-assign]  # there are no real servers
@@ -70,20 +66,14 @@ async def _measure(servers: int) -> tuple[float, float]:
             began, cpu_began = time.monotonic(), time.process_time()
             await _run(system, roles)
             samples.append((time.monotonic() - began, time.process_time() - cpu_began))
-    return statistics.median(sample[0] for sample in samples), statistics.median(
-        sample[1] for sample in samples
-    )
+    return statistics.median(sample[0] for sample in samples), statistics.median(sample[1] for sample in samples)
 
 
 async def _run(system: stand.Stand, roles: list[names.RoleName]) -> None:
     batches = []
     for first in range(0, len(roles), api.BATCH):
-        response = await system.ask(
-            base.Verb.JOB_START, api.StartRuns(roles=tuple(roles[first : first + api.BATCH]))
-        )
+        response = await system.ask(base.Verb.JOB_START, api.StartRuns(roles=tuple(roles[first : first + api.BATCH])))
         batches.append({run.role: run.id for run in msgspec.json.decode(response, type=api.RunsView).runs})
     for batch in batches:
         response = await system.ask(base.Verb.JOB_RESULTS, api.ReadRuns(runs=batch))
-        assert {run.state for run in msgspec.json.decode(response, type=api.RunsView).runs} == {
-            job_messages.SUCCEEDED
-        }
+        assert {run.state for run in msgspec.json.decode(response, type=api.RunsView).runs} == {job_messages.SUCCEEDED}

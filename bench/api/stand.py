@@ -39,15 +39,14 @@ def document(sites: int, servers: int, *, note: str = "") -> model.Document:
         "schema": "tiercast/1",
         "general": {"master_domain": "acme"},
         "domains": {"acme": {"fqdn": "acme.example"}},
-        "templates": {"service": {"type": "process", "params": {"command": ["/bin/sleep", "1000"], "environment": {"NOTE": note}}}},
+        "templates": {"service": {"type": "process",
+        "params": {"command": ["/bin/sleep", "1000"], "environment": {"NOTE": note}}}},
         "sites": {}, "servers": {}, "roles": {}, "structure": {},
     }  # fmt: skip
     for number in range(servers):
         site = f"s{number % sites}"
         name = C1 if number == 0 else f"n{number}"
-        plain["servers"][name] = {
-            "interfaces": {"lan": f"10.{number // 65536}.{number // 256 % 256}.{number % 256}"}
-        }
+        plain["servers"][name] = {"interfaces": {"lan": f"10.{number // 65536}.{number // 256 % 256}.{number % 256}"}}
         plain["roles"][f"web-{name}"] = {"like": "service"}
         placed = [f"web-{name}"]
         if site not in plain["sites"]:
@@ -113,9 +112,7 @@ class Stand:
         tracker, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
-        ack = messages.AckState(
-            content.version, content.digest, messages.Level.READY, messages.Outcome.OK, epoch
-        )
+        ack = messages.AckState(content.version, content.digest, messages.Level.READY, messages.Outcome.OK, epoch)
         self._ready = linked
         rows = [messages.Row(server_id, linked, ack) for server_id in tracker.targets]
         tracker.record_rows(LINK, True, rows, CLOCK.monotonic())
@@ -155,9 +152,7 @@ class Stand:
         rejects it.
         """
         call = base.Call(self.token, "127.0.0.1", "", msgspec.json.encode(request))
-        code, data = await self.served.handle_request(
-            verb, messages.ChildKind.WS, msgspec.msgpack.encode(call)
-        )
+        code, data = await self.served.handle_request(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call))
         assert code == "", data
         return data
 
@@ -173,9 +168,7 @@ async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     """Start a coordinator that has this document as its active revision."""
     issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
-    first = bootstrap.create_signed_seed(
-        issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall()
-    )
+    first = bootstrap.create_signed_seed(issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall())
     deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
     remembered = startup.LocalState(high_water_mark.HighWater(Disk()), first, None)
     opened = await startup.open_mic(deps, memory.MemoryStore(CLOCK), remembered)
@@ -198,9 +191,7 @@ async def serving(stand: Stand) -> AsyncIterator[Callable[[], aiohttp.ClientSess
 
     def client() -> aiohttp.ClientSession:
         timeout = aiohttp.ClientTimeout(total=None)
-        return aiohttp.ClientSession(
-            url, headers=headers, timeout=timeout, connector=aiohttp.TCPConnector(limit=0)
-        )
+        return aiohttp.ClientSession(url, headers=headers, timeout=timeout, connector=aiohttp.TCPConnector(limit=0))
 
     try:
         yield client

@@ -77,9 +77,7 @@ def _inside(site: str) -> tuple[str, ...]:
 
 
 def _run(site: str, *command: str, text: str = "") -> str:
-    return subprocess.run(
-        [*_inside(site), *command], input=text, text=True, check=True, stdout=subprocess.PIPE
-    ).stdout
+    return subprocess.run([*_inside(site), *command], input=text, text=True, check=True, stdout=subprocess.PIPE).stdout
 
 
 @contextlib.contextmanager
@@ -91,13 +89,9 @@ def running() -> Iterator["Branch"]:
     try:
         for space in spaces.values():
             subprocess.run(["ip", "netns", "add", space], check=True)
-        _run(
-            "hq", "ip", "link", "add", "wan", "type", "veth", "peer", "name", "wan", "netns", spaces["north"]
-        )
+        _run("hq", "ip", "link", "add", "wan", "type", "veth", "peer", "name", "wan", "netns", spaces["north"])
         for site in spaces:
-            lines = [
-                f"addr add {place.address}/24 dev wan" for place in PLACES.values() if place.site == site
-            ]
+            lines = [f"addr add {place.address}/24 dev wan" for place in PLACES.values() if place.site == site]
             lines += ["link set lo up", "link set wan gso_max_segs 1 up"]
             _run(site, "ip", "-batch", "-", text="\n".join(lines))
         with cluster.World(PLACES) as world:
@@ -156,9 +150,7 @@ class Branch:
         """
         text = _DOCUMENT.replace("<version>", version).replace("<notice>", notice).replace("<run>", str(run))
         path = self.world.root / "system.yaml"
-        path.write_text(
-            text.replace("<bandwidth>", bandwidth and f", bandwidth: {bandwidth}"), encoding="utf-8"
-        )
+        path.write_text(text.replace("<bandwidth>", bandwidth and f", bandwidth: {bandwidth}"), encoding="utf-8")
         return str(path)
 
     def apply(self, document: str, *options: str) -> cluster.Ran:

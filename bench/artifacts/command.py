@@ -32,9 +32,16 @@ _PATH = click.Path(path_type=pathlib.Path, exists=True)
     help="Also measure a running branch behind a throttled network link. Needs root.",
 )
 @click.option(
-    "--large", type=click.IntRange(0, 4096), default=1024, show_default=True, metavar="MIB",
-    help="The artifact size for the memory measurement of --live, or 0 to skip it. Needs nine times this size in disk space.",
-)  # fmt: skip
+    "--large",
+    type=click.IntRange(0, 4096),
+    default=1024,
+    show_default=True,
+    metavar="MIB",
+    help=(
+        "The artifact size for the memory measurement of --live, or 0 to skip it. Needs nine times "
+        "this size in disk space."
+    ),
+)
 @printing.output_option("table", "json")
 def artifacts(
     own: tuple[tuple[pathlib.Path, pathlib.Path], ...],

@@ -35,9 +35,7 @@ class Run:
         system.start_customer()
 
     def _build(self, data_bytes: int) -> pathlib.Path:
-        return releases.build(
-            self._system.world.root / "build", str(self._version + 1), data_bytes, seed=self._version
-        )
+        return releases.build(self._system.world.root / "build", str(self._version + 1), data_bytes, seed=self._version)
 
     def _upload(self, folder: pathlib.Path) -> str:
         """Upload a folder as the next version of the sample application, and return the path of a document that

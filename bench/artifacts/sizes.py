@@ -61,9 +61,7 @@ def own_source(scratch: pathlib.Path) -> Update:
     adds a line to every twentieth file.
     """
     origin = pathlib.Path(errors.__file__).parent
-    old, new = (
-        shutil.copytree(origin, scratch / name, ignore=shutil.ignore_patterns("__pycache__")) for name in "ab"
-    )
+    old, new = (shutil.copytree(origin, scratch / name, ignore=shutil.ignore_patterns("__pycache__")) for name in "ab")
     for number, path in enumerate(sorted(new.rglob("*.py"))[::20]):
         path.write_bytes(path.read_bytes() + b"\nREVISED = %d\n" % number)
     return "Tiercast's code, every 20th file edited", old, new
@@ -105,7 +103,5 @@ def _rsync_bytes(scratch: pathlib.Path) -> int:
     """Return the bytes that `rsync -aczy` exchanges in both directions."""
     receiver = shutil.copytree(scratch / "old", scratch / "receiver", symlinks=True)
     command = ("rsync", "-aczy", "--no-whole-file", "--delete-after", "--stats", "--no-human-readable")
-    output = subprocess.run(
-        [*command, f"{scratch}/new/", receiver], check=True, capture_output=True, text=True
-    ).stdout
+    output = subprocess.run([*command, f"{scratch}/new/", receiver], check=True, capture_output=True, text=True).stdout
     return sum(map(int, _RSYNC_TOTAL.findall(output)))

@@ -1,8 +1,8 @@
 """`tiercast bench branch`: measures the memory of a branch of one server, with one idle program and with ten.
 
 The branch runs a release archive from an installation of its own, with the launcher. It therefore shares Tiercast's
-files with no other process, as on a real machine. Memory is the proportional set size (PSS) of all its processes but the
-programs.
+files with no other process, as on a real machine. Memory is the proportional set size (PSS) of all its processes but
+the programs.
 """
 
 import json
@@ -28,7 +28,9 @@ MANY = 10
 @click.argument("archive", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @printing.output_option("table", "json")
 def branch(form: str, archive: pathlib.Path) -> int:
-    """Measure the memory of a branch of one server that runs the release ARCHIVE, with one idle program and with ten."""
+    """Measure the memory of a branch of one server that runs the release ARCHIVE, with one idle program and
+    with ten.
+    """
     return showing.drain(showing.Showing(form, None), measure(archive, footprint.EXITED_S))
 
 

@@ -110,9 +110,7 @@ class Day:
         idle = self._measure(lambda: time.sleep(idle_s))
         elapsed_s = idle.pop("ms") / 1000 + SETTLE_S
         idle = {name: value / elapsed_s if name.endswith("_us") else value for name, value in idle.items()}
-        central, everything = (
-            counters.tree_memory_bytes(pid) for pid in (self._system.central_pid, os.getpid())
-        )
+        central, everything = (counters.tree_memory_bytes(pid) for pid in (self._system.central_pid, os.getpid()))
         memory = {
             "office_memory_bytes": central,
             "branch_memory_bytes": (everything - central) / len(self._addresses),
@@ -143,9 +141,7 @@ class Day:
             except OSError:
                 settings = stored = b""
             if (settings, stored) != (f"tax={tax}\n".encode(), release):
-                raise observe.UnseenError(
-                    f"{self._system.name} reported success, but {place.site} lacks the change"
-                )
+                raise observe.UnseenError(f"{self._system.name} reported success, but {place.site} lacks the change")
 
     def _cpu_s(self) -> tuple[float, float]:
         """Return the CPU time of the head office with the commands, and that of the whole system."""

@@ -93,9 +93,7 @@ def chain(
     else:
         if _is_given("sizes"):
             raise errors.UsageError("--sites cannot be combined with --branches")
-        plan = branches.Plan(
-            changes, idle_seconds, None if bandwidth is None else _bytes_per_s(bandwidth, count)
-        )
+        plan = branches.Plan(changes, idle_seconds, None if bandwidth is None else _bytes_per_s(bandwidth, count))
         checks.memory(count * branches.BRANCH_BYTES, "--branches")
         if bandwidth is not None:
             uplink.enter_private_network()
@@ -158,9 +156,7 @@ def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:
             samples = [running.change(sites) for _ in range(changes)]
             foreign = load.foreign_excluding_children(counters.growth(before, running.cpu_s()))
             size = {"servers_count": len(model.decode(body).servers), "document_bytes": len(body)}
-            yield from _figures(
-                table.case(table.TIERCAST, sites), [size, *samples, running.memory()], foreign
-            )
+            yield from _figures(table.case(table.TIERCAST, sites), [size, *samples, running.memory()], foreign)
     if shutil.which("etcd") is None:
         yield results.Missing(system="etcd", missing="not installed; on Debian, install etcd-server")
         return

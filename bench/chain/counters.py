@@ -80,9 +80,7 @@ def line_bytes(site: Container[str]) -> Counts:
     for message in _established():
         local, remote, cookie = _SOCKET.unpack_from(message)
         offset = _SOCKET.size
-        while (
-            socket.inet_ntoa(local) in site and socket.inet_ntoa(remote) not in site and offset < len(message)
-        ):
+        while socket.inet_ntoa(local) in site and socket.inet_ntoa(remote) not in site and offset < len(message):
             length, kind = _ATTRIBUTE.unpack_from(message, offset)
             if kind == _INET_DIAG_INFO:
                 result[cookie] = sum(_TRANSFERRED.unpack_from(message, offset + _ATTRIBUTE.size))

@@ -19,16 +19,13 @@ RUNNING_SITES = 3
 SITE_SERVERS = 10
 PROGRAM = "sleep"
 _PROGRAMS = 4
-_SETTINGS = "tax={var:tax}\nlisten={address}\n" + "".join(
-    f"option{number}=value{number}\n" for number in range(20)
-)
+_SETTINGS = "tax={var:tax}\nlisten={address}\n" + "".join(f"option{number}=value{number}\n" for number in range(20))
 
 
 def text(sites: int, tax: int) -> str:
     """Return the document with this many sites. The variable `tax` is set for one branch only."""
     described = {
-        f"b{number}": {"like": "branch", "variables": {"store": str(number)}}
-        for number in range(sites - RUNNING_SITES)
+        f"b{number}": {"like": "branch", "variables": {"store": str(number)}} for number in range(sites - RUNNING_SITES)
     }
     core = {"mic1": "mic", "dc1": "dc", "ws1": "ws", "ic1": "ic"}
     params = {
@@ -65,9 +62,7 @@ def text(sites: int, tax: int) -> str:
 
 def _template(servers: int) -> dict[str, Any]:
     """Return the template of a branch whose first server runs the relay, and whose other servers run the programs."""
-    programs = {
-        f"s{host}": [f"app{host}x{number}" for number in range(_PROGRAMS)] for host in range(2, servers + 1)
-    }
+    programs = {f"s{host}": [f"app{host}x{number}" for number in range(_PROGRAMS)] for host in range(2, servers + 1)}
     roles = {name: {"like": "program"} for placed in programs.values() for name in placed}
     return {
         "type": "communication",

@@ -50,15 +50,9 @@ async def measure(body: bytes, changes: int, directory: pathlib.Path) -> list[di
         listed = list(values.items())
         for start in range(0, len(listed), _AT_ONCE):
             batch = listed[start : start + _AT_ONCE]
-            await asyncio.gather(
-                *(cluster.put(_key(name), bytes(_CHANGE_BYTES) + one) for name, one in batch)
-            )
-        clients: dict[str, etcd_clients.Watching] = {
-            document.HEAD_OFFICE.address: etcd_clients.Publisher(acks)
-        }
-        clients |= {
-            place.address: _Server(place.name) for place in (*document.CHANGED_SITE, *document.OTHER_SITE)
-        }
+            await asyncio.gather(*(cluster.put(_key(name), bytes(_CHANGE_BYTES) + one) for name, one in batch))
+        clients: dict[str, etcd_clients.Watching] = {document.HEAD_OFFICE.address: etcd_clients.Publisher(acks)}
+        clients |= {place.address: _Server(place.name) for place in (*document.CHANGED_SITE, *document.OTHER_SITE)}
         for address, client in clients.items():
             transport, _ = await asyncio.get_running_loop().create_connection(
                 lambda made=client: made,  # type: ignore[misc]  # binds the loop variable

@@ -42,11 +42,7 @@ signal:
 def folder() -> pathlib.Path | None:
     """Return the folder of Salt's commands, or None if Salt is not on the `PATH`."""
     master = shutil.which("salt-master")
-    return (
-        None
-        if master is None or shutil.which("salt-minion") is None
-        else pathlib.Path(master).absolute().parent
-    )
+    return None if master is None or shutil.which("salt-minion") is None else pathlib.Path(master).absolute().parent
 
 
 class Salt:
@@ -89,9 +85,7 @@ class Salt:
         """Wait until at most `starting` minions are not ready. Minions that all start together time out."""
 
         def are_few() -> bool:
-            self._starting = {
-                one for one in self._starting if _READY not in self._world.log(one).read_bytes()
-            }
+            self._starting = {one for one in self._starting if _READY not in self._world.log(one).read_bytes()}
             return len(self._starting) <= starting
 
         servers.until(are_few, "Salt's minions did not start", branches.COMMAND_S / 5)
@@ -100,9 +94,7 @@ class Salt:
         root, pem = self._world.directory(place.name), serialization.Encoding.PEM
         (root / "pki").mkdir(parents=True)
         key = rsa.generate_private_key(65537, 2048)
-        private = key.private_bytes(
-            pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
-        )
+        private = key.private_bytes(pem, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption())
         public = key.public_key().public_bytes(pem, serialization.PublicFormat.SubjectPublicKeyInfo)
         (root / "pki/minion.pem").write_bytes(private)
         (root / "pki/minion.pub").write_bytes(public)
@@ -166,8 +158,7 @@ class Salt:
         return {
             minion
             for minion, result in results.items()
-            if result is True
-            or (isinstance(result, dict) and all(state["result"] for state in result.values()))
+            if result is True or (isinstance(result, dict) and all(state["result"] for state in result.values()))
         }
 
     def files(self, branch: addresses.ServerAddress) -> tuple[pathlib.Path, pathlib.Path]:

@@ -124,9 +124,7 @@ def start_first_server(world: cluster.World, central: addresses.ServerAddress) -
     """Create and start the first server. Raises `UnseenError` on a failure."""
     words = ("--name", central.name, "--address", central.address, "--site", central.site)
     story.good(
-        world.run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(central.name))
-        )
+        world.run("server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(central.name)))
     )
     world.start(central.name)
     until(lambda: world.run("status").code == 0, "the head office did not start")

@@ -28,9 +28,7 @@ COMPARED = frozenset(("office_memory_bytes", "relay_memory_bytes", "server_cpu_u
 STEPS = {"one": "A change at one branch", "all": "A change everywhere", "release": "A release of 2 MB"}
 _COSTS = {"ms": "time", "cpu_us": "CPU time of all machines", "office_cpu_us": "CPU time of the head office"}
 DAY_TITLES = {
-    **{
-        f"{step}_{name}": f"{title}: {cost}" for step, title in STEPS.items() for name, cost in _COSTS.items()
-    },
+    **{f"{step}_{name}": f"{title}: {cost}" for step, title in STEPS.items() for name, cost in _COSTS.items()},
     "release_needed_ms": "A release of 2 MB: time that the uplink needs for the payload",
     "idle_office_cpu_us": "Idle: CPU time of the head office per second",
     "idle_branch_cpu_us": "Idle: CPU time of a branch per second",

@@ -21,9 +21,7 @@ def enter_private_network() -> None:
     try:
         syscalls.enter_new_network_namespace()
     except OSError as problem:
-        raise errors.UsageError(
-            f"cannot create a private network: {redaction.reason(problem)}", hint=hint
-        ) from None
+        raise errors.UsageError(f"cannot create a private network: {redaction.reason(problem)}", hint=hint) from None
     _run("ip", "link set lo mtu 1500 up")
 
 

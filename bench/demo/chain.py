@@ -84,15 +84,13 @@ def start(demo: story.Story) -> None:
     world, first = demo.world, HEAD_OFFICE
     with demo.show.step("start the head office"):
         words = ("--name", first.name, "--address", first.address, "--site", first.site)
-        demo.run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(first.name))
-        )
+        demo.run("server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(first.name)))
         world.start(first.name)
         demo.until(lambda: world.run("status").code == 0, "the API responds")
     with demo.show.step(f"join {len(BRANCHES)} branches"):
         for place in BRANCHES:
             token = json.loads(demo.run("token", "create", "--server", place.name, "-o", "json").out)
-            demo.run("server", "join", token["line"], "--at", token["at"][0], "--dir", str(world.directory(place.name)))  # fmt: skip
+            demo.run("server", "join", token["line"], "--at", token["at"][0], "--dir", str(world.directory(place.name)))
             world.start(place.name)
     with demo.show.step("store a key, a secret and an artifact"):
         _store_examples(demo)
@@ -124,9 +122,5 @@ def open_web_ui(world: cluster.World, console: output.Show) -> None:
         opened = webbrowser.open(link)
     except webbrowser.Error:
         opened = False
-    console.print_line(
-        "opened the web UI in your browser" if opened else f"open this link within a minute: {link}"
-    )
-    console.print_line(
-        "the browser warns about the certificate, because the demo has its own certificate authority"
-    )
+    console.print_line("opened the web UI in your browser" if opened else f"open this link within a minute: {link}")
+    console.print_line("the browser warns about the certificate, because the demo has its own certificate authority")

@@ -18,13 +18,14 @@ INTERRUPTED = 130
 
 
 @click.command()
-@click.option(
-    "--keep", is_flag=True, help="Keep the servers running until Ctrl-C, and print commands to inspect them."
-)
+@click.option("--keep", is_flag=True, help="Keep the servers running until Ctrl-C, and print commands to inspect them.")
 @click.option(
     "--web",
     is_flag=True,
-    help="Run a sample company with a few branches instead of the checks. The demo opens the web UI and keeps running until Ctrl-C.",
+    help=(
+        "Run a sample company with a few branches instead of the checks. The demo opens the web UI and "
+        "keeps running until Ctrl-C."
+    ),
 )
 @click.option(
     "--store",
@@ -76,10 +77,14 @@ def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.
         figures.show(demo)
         release.ship(demo, documents.CORRECTED.revision + figures.CHANGES + 1)
         if keep:
-            _keep(world, console, "tiercast describe n2", f"tiercast server status --dir {world.directory('n2')}", "curl http://127.0.20.3:8080/")  # fmt: skip
-        if keep and (
-            stopped := _stopped(world)
-        ):  # the user has stopped servers to see the effect, which is allowed
+            _keep(
+                world,
+                console,
+                "tiercast describe n2",
+                f"tiercast server status --dir {world.directory('n2')}",
+                "curl http://127.0.20.3:8080/",
+            )
+        if keep and (stopped := _stopped(world)):  # the user has stopped servers to see the effect, which is allowed
             console.print_line(f"{', '.join(stopped)} stopped; stopping the remaining servers")
         else:
             steps.stop(demo)
@@ -97,9 +102,7 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
     from bench.demo import chain, observe, story  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
-    console.print_line(
-        f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}"
-    )
+    console.print_line(f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}")
     try:
         chain.start(story.Story(world, console, kind))
         chain.open_web_ui(world, console)
@@ -113,9 +116,7 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
 
 def _keep(world: "cluster.World", console: "output.Show", *commands: str) -> None:
     """Print commands for the user to try, and keep the demo's servers running until Ctrl-C."""
-    console.print_line(
-        "the demo keeps running until you press Ctrl-C; try these commands in another terminal:"
-    )
+    console.print_line("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
     console.print_line(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
     for command in ("tiercast status", *commands):
         console.print_line(f"  {command}")

@@ -51,9 +51,7 @@ def check(kind: Kind) -> None:
 def words(kind: Kind) -> list[str]:
     """Return the options that select this backend in `server init`."""
     hosts = _HOSTS[: _MEMBERS[kind]]
-    return (
-        ["--store", f"etcd://{','.join(f'{host}:{CLIENT_PORT}' for host in hosts)}{PREFIX}"] if hosts else []
-    )
+    return ["--store", f"etcd://{','.join(f'{host}:{CLIENT_PORT}' for host in hosts)}{PREFIX}"] if hosts else []
 
 
 def start(world: demo_cluster.World, kind: Kind) -> None:

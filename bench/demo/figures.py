@@ -34,9 +34,7 @@ def show(position: story.Story) -> None:
             f"time from apply to convergence with the {engine.title(position.engine)} store: {took[len(took) // 2]} ms "
             f"(median of {CHANGES} in-place changes; {took[0]} to {took[-1]} ms)"
         )
-        position.show.detail(
-            f"`tiercast version`: {starts[len(starts) // 2] * 1000:.0f} ms (median of {STARTS})"
-        )
+        position.show.detail(f"`tiercast version`: {starts[len(starts) // 2] * 1000:.0f} ms (median of {STARTS})")
 
 
 def _converged_ms(position: story.Story) -> list[int]:

@@ -77,7 +77,7 @@ def answers(endpoint: Endpoint) -> bool:
         return False
 
 
-# --- processes that hold a port -----------------------------------------------------------------------------------------
+# --- processes that hold a port ---------------------------------------------------------------------------------------
 
 
 def holders(endpoints: Iterable[Endpoint]) -> dict[Endpoint, Process]:
@@ -136,7 +136,7 @@ def resident_kib(pid: int) -> int:
     return 0
 
 
-# --- all programs of a revision -----------------------------------------------------------------------------------------
+# --- all programs of a revision ---------------------------------------------------------------------------------------
 
 
 def endpoint(program: documents.Program) -> Endpoint:

@@ -28,9 +28,7 @@ def check_free(endpoints: set[observe.Endpoint], user: str = "demo") -> None:
         for (address, port), reason in refused.items()
     ]
     more = f", and {len(lines) - 5} more" if len(lines) > 5 else ""
-    raise errors.InUseError(
-        f"the {user} cannot listen on {', '.join(lines[:5])}{more}", hint=_hint(listeners, user)
-    )
+    raise errors.InUseError(f"the {user} cannot listen on {', '.join(lines[:5])}{more}", hint=_hint(listeners, user))
 
 
 def needed() -> set[observe.Endpoint]:

@@ -36,9 +36,7 @@ def ship(position: story.Story, first_revision: int) -> None:
     with position.show.step("ship an application to north, and then an update: `artifact put`, `apply`"):
         for revision, (version, edits) in enumerate(_EDITS.items(), first_revision):
             folder = releases.build(position.world.root / "build", version, DATA_BYTES)
-            position.show.detail(
-                position.run("artifact", "put", str(folder), "--name", f"shop/{version}").last
-            )
+            position.show.detail(position.run("artifact", "put", str(folder), "--name", f"shop/{version}").last)
             edition = documents.Edition(revision, edits, {})
             position.edit(edition)
             story.converged(position.world.run(*position.apply_argv(edition, "all")))
@@ -55,15 +53,8 @@ def ship(position: story.Story, first_revision: int) -> None:
 
 def _received_by_relay(position: story.Story, name: str) -> int:
     logs = (position.world.directory("n1") / "logs").glob("icn1@*.log")
-    lines = (
-        line
-        for log in logs
-        for line in log.read_text(encoding="utf-8").splitlines()
-        if "received_bytes" in line
-    )
+    lines = (line for log in logs for line in log.read_text(encoding="utf-8").splitlines() if "received_bytes" in line)
     sizes = [int(entry["received_bytes"]) for entry in map(json.loads, lines) if entry["artifact"] == name]
     if len(sizes) != 1:
-        raise observe.UnseenError(
-            f"the site relay should have fetched {name} once, but did so {len(sizes)} times"
-        )
+        raise observe.UnseenError(f"the site relay should have fetched {name} once, but did so {len(sizes)} times")
     return sizes[0]

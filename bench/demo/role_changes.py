@@ -29,7 +29,5 @@ def fate(
 
 def _stayed(role: str, before: observe.Process, now: observe.Process, *, changed: bool) -> str:
     if now != before:
-        raise UnseenError(
-            f"{role} should not have restarted, but its pid changed from {before.pid} to {now.pid}"
-        )
+        raise UnseenError(f"{role} should not have restarted, but its pid changed from {before.pid} to {now.pid}")
     return f"{role} was reloaded in place and still has pid {now.pid}" if changed else ""

@@ -32,15 +32,14 @@ def begin(position: story.Story) -> None:
             f"revision {documents.BASIC} is the initial document, with the roles mic, dc and ws on {first.name}"
         )
         position.show.detail(
-            f"the coordinator has pid {position.fixed[addresses.MIC].pid}, the web role has pid {observe.holder(addresses.WS).pid}",
+            f"the coordinator has pid {position.fixed[addresses.MIC].pid}, the web role has pid "
+            f"{observe.holder(addresses.WS).pid}",
         )
 
 
 def join(position: story.Story) -> None:
     """Join the other servers, each with its own join token. They stay unassigned until a revision lists them."""
-    with position.show.step(
-        f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"
-    ):
+    with position.show.step(f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"):
         joins = [(name, _start_join(position, name)) for name in OTHERS]
         for name, (running, words, begun) in joins:
             story.good(position.world.ended(running, words, begun))
@@ -86,9 +85,7 @@ def example(position: story.Story) -> None:
             raise UnseenError(f"the web role should have restarted once, but had the pids {pids}")
         # A client that was delayed while WS was unavailable reports nothing about it.
         client = "reconnected and kept waiting" if "retrying" in ran.stderr else "was not affected"
-        position.hold(
-            addresses.WS, *((server.address, limits.PORT_SHELL) for server in addresses.PLACES.values())
-        )
+        position.hold(addresses.WS, *((server.address, limits.PORT_SHELL) for server in addresses.PLACES.values()))
         position.show.seen(closing)
         position.show.detail(
             f"the coordinator did not restart and still has pid {position.fixed[addresses.MIC].pid}",
@@ -144,15 +141,11 @@ def cut(position: story.Story) -> None:
 def without_north(position: story.Story) -> None:
     """Apply a revision while the site north is offline."""
     edition = documents.WITHOUT_NORTH
-    with position.show.step(
-        f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"
-    ):
+    with position.show.step(f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"):
         position.show.detail(*position.edit(edition))
         ran = position.run(*position.apply_argv(edition, "reachable"))
         if not ran.last.startswith("reached: ") or not all(name in ran.last for name in NORTH):
-            raise UnseenError(
-                f"apply should have reported {', '.join(NORTH)} as offline, but printed {ran.last!r}"
-            )
+            raise UnseenError(f"apply should have reported {', '.join(NORTH)} as offline, but printed {ran.last!r}")
         before = position.see(edition, central=True)
         position.kept({role: before[role] for role in position.processes})
         position.held()
@@ -165,16 +158,12 @@ def come_back(position: story.Story) -> None:
     """
     edition = documents.CORRECTED
     missed = documents.WITHOUT_NORTH.revision
-    with position.show.step(
-        f"apply revision {edition.revision}, then power north back on, two revisions behind"
-    ):
+    with position.show.step(f"apply revision {edition.revision}, then power north back on, two revisions behind"):
         position.show.detail(*position.edit(edition))
         begun, words = time.monotonic(), position.apply_argv(edition, "all")
         waiting = position.world.begin(*words)
         position.until(lambda: _central_runs(edition), "central runs the new revision")
-        position.show.seen(
-            "every program at central runs the new revision; `apply --wait all` is waiting for north"
-        )
+        position.show.seen("every program at central runs the new revision; `apply --wait all` is waiting for north")
         back = time.monotonic()
         address, port = observe.endpoint(edition.programs["greetn1"])
         with observe.Watch(lambda: observe.line(address, port)) as watched:
@@ -211,9 +200,7 @@ def stop(position: story.Story) -> None:
     with position.show.step(
         "run `server stop` on all six servers: the worker processes stop first, then the server agents"
     ):
-        commands = [
-            ("server", "stop", "--dir", str(position.world.directory(name))) for name in addresses.PLACES
-        ]
+        commands = [("server", "stop", "--dir", str(position.world.directory(name))) for name in addresses.PLACES]
         begun = time.monotonic()
         for running, words in [(position.world.begin(*words), words) for words in commands]:
             story.good(position.world.ended(running, words, begun))
@@ -221,9 +208,7 @@ def stop(position: story.Story) -> None:
         position.world.stop_helpers()
         left = cleanup.belonging(position.world.root)
         if left or any(statuses.values()):
-            raise UnseenError(
-                f"the servers did not stop cleanly (exit codes {statuses}, remaining processes {left})"
-            )
+            raise UnseenError(f"the servers did not stop cleanly (exit codes {statuses}, remaining processes {left})")
         position.show.seen("every server agent exited with code 0, and no process is left")
 
 

@@ -21,9 +21,7 @@ NORTH = "north"
 class Story:
     """The state of one demo run: its servers, its current document, and the processes that were last observed."""
 
-    def __init__(
-        self, world: cluster.World, shown: output.Show, kind: engine.Kind = engine.Kind.RAFT
-    ) -> None:
+    def __init__(self, world: cluster.World, shown: output.Show, kind: engine.Kind = engine.Kind.RAFT) -> None:
         self.world = world
         self.engine = kind
         self.show = shown
@@ -96,7 +94,8 @@ class Story:
             if now != process:
                 where = f"{endpoint[0]}:{endpoint[1]}"
                 raise UnseenError(
-                    f"the process that listens on {where} should not have restarted, but its pid changed from {process.pid} to {now.pid}"
+                    f"the process that listens on {where} should not have restarted, but its pid changed from "
+                    f"{process.pid} to {now.pid}"
                 )
 
     # --- the command line -----------------------------------------------------------------------------------------

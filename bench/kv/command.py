@@ -63,9 +63,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     show_default=True,
     help="How often the leader of three members is killed, and how often it is frozen. Use 0 to skip this.",
 )
-@click.option(
-    "--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True
-)
+@click.option("--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True)
 @click.option(
     "--published",
     is_flag=True,
@@ -114,9 +112,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     help="Run only this measurement of --python.",
 )
 @click.option("--none", "local_only", is_flag=True, help="Measure only the local watchers.")
-@click.option(
-    "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
-)
+@click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
 def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,

@@ -54,9 +54,7 @@ class Client:
     async def leader(self) -> str:
         """Return the address at which the leader serves clients. Raises `UnseenError` if the cluster has no leader."""
         status = await self._call(rpc_pb2_grpc.MaintenanceStub(self._channel).Status, rpc_pb2.StatusRequest())
-        cluster = await self._call(
-            rpc_pb2_grpc.ClusterStub(self._channel).MemberList, rpc_pb2.MemberListRequest()
-        )
+        cluster = await self._call(rpc_pb2_grpc.ClusterStub(self._channel).MemberList, rpc_pb2.MemberListRequest())
         for member in cluster.members:
             if status.leader == member.ID:
                 return str(urllib.parse.urlsplit(member.clientURLs[0]).netloc)
@@ -79,9 +77,7 @@ class Client:
                 return await method(request, metadata=self._metadata)
             except grpc.RpcError as problem:
                 if problem.code() not in _TEMPORARY:
-                    raise observe.UnseenError(
-                        f"a request to the etcd API failed: {problem.details()}"
-                    ) from problem
+                    raise observe.UnseenError(f"a request to the etcd API failed: {problem.details()}") from problem
             await asyncio.sleep(AGAIN_S)
 
 

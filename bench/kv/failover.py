@@ -29,10 +29,7 @@ PAUSE_S = 3.0
 STEADY_S = 2.0  # all members must accept writes for this long before and after a fault
 LIMIT_S = 90.0
 KEY = b"bench/failover"
-PLACES = {
-    f"c{number}": addresses.ServerAddress(f"c{number}", "central", f"127.0.71.{number}")
-    for number in (1, 2, 3)
-}
+PLACES = {f"c{number}": addresses.ServerAddress(f"c{number}", "central", f"127.0.71.{number}") for number in (1, 2, 3)}
 DOCUMENT = f"""
 schema: tiercast/1
 general: {{master_domain: acme}}
@@ -107,9 +104,7 @@ def start_three_coordinators(world: cluster.World) -> None:
     deadline = time.monotonic() + LIMIT_S
     while (applied := world.run("apply", str(document), "--yes", "--timeout", f"{LIMIT_S:.0f}s")).code:
         if time.monotonic() > deadline:  # until then, the new servers may still be connecting
-            raise observe.UnseenError(
-                f"the three coordinators did not start: {applied.stderr.strip()[-500:]}"
-            )
+            raise observe.UnseenError(f"the three coordinators did not start: {applied.stderr.strip()[-500:]}")
 
 
 class EtcdMembers:
@@ -181,8 +176,7 @@ async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
     """
     async with asyncio.timeout(LIMIT_S), contextlib.AsyncExitStack() as stack:
         clients = [
-            await stack.enter_async_context(etcd_client.connected(endpoint))
-            for endpoint in members.endpoints.values()
+            await stack.enter_async_context(etcd_client.connected(endpoint)) for endpoint in members.endpoints.values()
         ]
         await _until_steady(clients)
         address = await clients[0].leader()

@@ -51,9 +51,7 @@ class Arrivals:
 
 def cpu_s(pids: Sequence[int]) -> float:
     """Return the CPU time of processes from their CPU clocks, which are finer than the ticks in /proc."""
-    return sum(
-        time.clock_gettime((~pid << 3) | 2) for pid in pids
-    )  # the id that clock_getcpuclockid(3) returns
+    return sum(time.clock_gettime((~pid << 3) | 2) for pid in pids)  # the id that clock_getcpuclockid(3) returns
 
 
 def figures(case: str, values: Mapping[str, float], used: load.Used) -> list[measures.Measure]:
@@ -156,9 +154,7 @@ async def of_etcd(
         for watcher in watchers:
             await watcher.watching.wait()
         case = f"etcd{' with TLS' if with_tls else ''}, one key to {servers} servers"
-        return await measure(
-            case, lambda value: member.put(_KEY, value), arrivals, {"server": member.pids}, changes
-        )
+        return await measure(case, lambda value: member.put(_KEY, value), arrivals, {"server": member.pids}, changes)
     finally:
         await member.close()
 
@@ -187,9 +183,7 @@ async def of_nats(directory: pathlib.Path, servers: int, changes: int) -> list[m
         async def put(value: bytes) -> None:
             writer.put(nats_clients.CONFIG, value)
 
-        return await measure(
-            f"nats, one key to {servers} servers", put, arrivals, {"server": [server.pid]}, changes
-        )
+        return await measure(f"nats, one key to {servers} servers", put, arrivals, {"server": [server.pid]}, changes)
     finally:
         server.kill()
         await server.wait()

@@ -66,9 +66,7 @@ async def puts(system: systems.System, clients: int, seconds: float) -> list[mea
     """Measure put throughput. Each client sends its requests sequentially, and the requests cycle through 10,000
     keys.
     """
-    return await _requests(
-        system, "put", lambda number: system.put(f"p{number % 10_000}", VALUE), clients, seconds
-    )
+    return await _requests(system, "put", lambda number: system.put(f"p{number % 10_000}", VALUE), clients, seconds)
 
 
 async def gets(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
@@ -154,13 +152,9 @@ async def events(system: systems.System, count: int) -> list[measures.Measure]:
     return _to_figures(system, f"{count} puts told to {WATCHERS} watchers", figures, used)
 
 
-def _to_figures(
-    system: systems.System, case: str, figures: dict[str, float], used: Used
-) -> list[measures.Measure]:
+def _to_figures(system: systems.System, case: str, figures: dict[str, float], used: Used) -> list[measures.Measure]:
     foreign = used.foreign()
     return [
-        measures.Measure(
-            bench="kv", case=f"{system.name}, {case}", figure=name, value=round(value, 4), foreign=foreign
-        )
+        measures.Measure(bench="kv", case=f"{system.name}, {case}", figure=name, value=round(value, 4), foreign=foreign)
         for name, value in figures.items()
     ]

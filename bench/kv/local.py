@@ -23,7 +23,8 @@ _ROLES = 10
 def view(revision: int) -> local_view.LocalView:
     """Return a sample of the configuration that a server shows to local programs, with ten roles."""
     roles = {
-        names.RoleName(f"web{number}"): local_view.LocalRole("process", f"web{number}@n1", "10.2.0.11", {"command": ["/bin/true"]})
+        names.RoleName(f"web{number}"): local_view.LocalRole("process", f"web{number}@n1", "10.2.0.11",
+        {"command": ["/bin/true"]})
         for number in range(_ROLES)
     }  # fmt: skip
     return local_view.LocalView(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", roles)
@@ -101,9 +102,7 @@ async def serve(path: str) -> None:
     revision = 1
     window = view_socket.LocalViewServer(lambda: (view(revision), b"{}"))
     reader = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
-    )
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(window.serve, path)
         while await reader.readline():

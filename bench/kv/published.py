@@ -85,9 +85,7 @@ async def _watching(watchers: Sequence[Watcher]) -> AsyncIterator[None]:
 class _Tree:
     """A running coordinator with its site relays, on which the benchmarks of published keys are run."""
 
-    def __init__(
-        self, world: cluster.World, relays: Sequence[addresses.ServerAddress], http: systems.Http
-    ) -> None:
+    def __init__(self, world: cluster.World, relays: Sequence[addresses.ServerAddress], http: systems.Http) -> None:
         self._world, self._relays, self._http = world, relays, http
         self._authority = authority.Authority.load(disk.DirectoryDisk(world.directory("c1")))
         self._trust = signing.TrustBody(1, 1, (self._authority.signer().unendorsed_key(),), ())
@@ -115,9 +113,7 @@ class _Tree:
         def take(message: bytes) -> None:
             update = messages.UPDATE.decode(message)
             if verifies:
-                verifier.current = (
-                    verifier.apply_update(update, keyring, member.site, 0.0) or verifier.current
-                )
+                verifier.current = verifier.apply_update(update, keyring, member.site, 0.0) or verifier.current
             for patch in update.patches:
                 for entry in patch.puts:
                     self._on_value(entry.value)
@@ -160,9 +156,7 @@ class _Tree:
         half of that time, to show whether they grow.
         """
         lags: list[float] = []
-        await asyncio.gather(
-            *(self._http.put("unpublished", b"") for _ in range(WRITERS))
-        )  # opens the connections
+        await asyncio.gather(*(self._http.put("unpublished", b"") for _ in range(WRITERS)))  # opens the connections
         self._on_value = lambda value: lags.append(time.monotonic() - float(value))
         pids, values = [*self._pids["head_office"], *self._pids["sites"]], {}
         groups = {**self._pids, "watchers": [os.getpid()]}
@@ -214,9 +208,7 @@ class _Tree:
                 await client.txn(success=batch)
 
         await asyncio.gather(*(write() for _ in range(4)))
-        await client.wait_published(
-            puts[-1].key, 0
-        )  # storing these keys must not count as a cost of the changes
+        await client.wait_published(puts[-1].key, 0)  # storing these keys must not count as a cost of the changes
         async with _watching([functools.partial(self._program, 0, f"{site}/0")]):
             return await self._measure(f"one of {count} keys", f"{site}/0", 1, changes)
 
@@ -224,8 +216,7 @@ class _Tree:
 async def measure(servers: int, sites: int, changes: int) -> list[measures.Measure]:
     """Run all benchmarks of published keys. The numbers of local watchers and of keys are scaled with `servers`."""
     relays = [
-        addresses.ServerAddress(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}")
-        for number in range(sites)
+        addresses.ServerAddress(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}") for number in range(sites)
     ]
     with cluster.World({"c1": systems.C1, **{relay.name: relay for relay in relays}}) as world:
         await asyncio.to_thread(_begin, world, relays)

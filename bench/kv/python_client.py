@@ -1,7 +1,7 @@
 """Compares Tiercast's Python client with Python clients of a real etcd.
 
-Both systems run at the same time, and the clients take short turns, so that all meet the same conditions. Each figure is
-a median, and each ratio divides Tiercast's median by that of another client in the same run.
+Both systems run at the same time, and the clients take short turns, so that all meet the same conditions. Each figure
+is a median, and each ratio divides Tiercast's median by that of another client in the same run.
 """
 
 import asyncio
@@ -61,9 +61,7 @@ async def _open_watch(group: Programs) -> None:
 
 async def _time_hand_over(group: Programs, _until: float) -> list[float]:
     await _call(group[0], "acquire_lock")
-    acquired, released = await asyncio.gather(
-        _call(group[1], "acquire_lock"), _call(group[0], "release_lock", 2)
-    )
+    acquired, released = await asyncio.gather(_call(group[1], "acquire_lock"), _call(group[0], "release_lock", 2))
     await _call(group[1], "release_lock", 1)
     return [acquired - released]
 
@@ -91,9 +89,7 @@ ROWS = {
     "watch": Row("From a put to a watcher", _time_event, processes=2),
     "lock": Row("Hand-over of a lock", _time_hand_over, processes=2),
     "writers": Row("Eight writers, per put", _time_writers, processes=WRITERS),
-    "concurrent": Row(
-        "64 concurrent puts of one asyncio client", _repeat("time_concurrent_puts"), ("aetcd",)
-    ),
+    "concurrent": Row("64 concurrent puts of one asyncio client", _repeat("time_concurrent_puts"), ("aetcd",)),
 }
 
 
@@ -140,9 +136,7 @@ async def _take_turns(row: Row, groups: Mapping[str, Programs], seconds: float) 
     return {name: statistics.median(times_s) for name, times_s in samples.items()}
 
 
-def to_figures(
-    row: str, members: int, medians_s: Mapping[str, float], foreign: float
-) -> list[measures.Measure]:
+def to_figures(row: str, members: int, medians_s: Mapping[str, float], foreign: float) -> list[measures.Measure]:
     """Return each client's median, and Tiercast's median as a multiple of each other one."""
     values = [(name, f"{row}_p50_ms", 1000 * median_s) for name, median_s in medians_s.items()]
     values += [

@@ -1,8 +1,8 @@
 """One program in the comparison of the Python clients. It reads a request per line, and responds with a line.
 
-Usage: `python -m bench.kv.python_program CLIENT PORT`, where PORT is that of etcd. Every client runs in processes of its
-own, because the generated protobuf code of etcd's clients cannot share one. All times come from the monotonic clock,
-which is the same in every process.
+Usage: `python -m bench.kv.python_program CLIENT PORT`, where PORT is that of etcd. Every client runs in processes of
+its own, because the generated protobuf code of etcd's clients cannot share one. All times come from the monotonic
+clock, which is the same in every process.
 """
 
 import asyncio
@@ -61,7 +61,9 @@ class Tiercast:
 
 
 class Etcd3:
-    """The package `etcd3`. Its own lock has no queue, so this class follows etcd's standard recipe, as Tiercast does."""
+    """The package `etcd3`. Its own lock has no queue, so this class follows etcd's standard recipe, as
+    Tiercast does.
+    """
 
     async def connect(self, port: int) -> None:
         os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = (

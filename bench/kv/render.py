@@ -66,9 +66,7 @@ class _Watcher:
 async def measure(changes: int) -> list[measures.Measure]:
     """Return the median and the 90th percentile for each watcher."""
     if not (shutil.which("etcd") and shutil.which("etcdctl")):
-        raise errors.UsageError(
-            "etcd and etcdctl are not installed", hint="install etcd-server and etcd-client"
-        )
+        raise errors.UsageError("etcd and etcdctl are not installed", hint="install etcd-server and etcd-client")
     async with systems.ours() as running, contextlib.AsyncExitStack() as stack:
         member = etcd.Etcd(running.root, 1)
         stack.push_async_callback(member.close)

@@ -172,9 +172,7 @@ class Http:
                     continue
                 answer = msgspec.json.decode(await response.read())
             if response.status != 200 or answer.get("reset"):
-                raise observe.UnseenError(
-                    f"a watch failed or lost events: HTTP status {response.status} {answer}"
-                )
+                raise observe.UnseenError(f"a watch failed or lost events: HTTP status {response.status} {answer}")
             on_change(len(answer.get("events", ())))
             revision = answer["revision"] + 1
 

@@ -20,17 +20,21 @@ LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 
 
 @click.command()
-@click.option(
-    "--sites", type=click.IntRange(1, 100), default=10, show_default=True, help="The number of sites."
-)
+@click.option("--sites", type=click.IntRange(1, 100), default=10, show_default=True, help="The number of sites.")
 @click.option(
     "--servers", type=click.IntRange(1, limits.SERVERS), default=100, show_default=True,
     help="The number of servers at all sites together.",
 )  # fmt: skip
 @click.option(
-    "--line", "texts", multiple=True, default=LINES, show_default=True,
-    help="A round-trip time, optionally with a bandwidth and a packet loss. Repeat the option to measure several links.",
-)  # fmt: skip
+    "--line",
+    "texts",
+    multiple=True,
+    default=LINES,
+    show_default=True,
+    help=(
+        "A round-trip time, optionally with a bandwidth and a packet loss. Repeat the option to measure several links."
+    ),
+)
 @click.option("--document-size", type=command.Size(), default="1KiB", show_default=True)
 @click.option("--change", type=click.Choice(workload.CHANGES), default="small", show_default=True)
 @click.option(
@@ -84,6 +88,4 @@ def enter_private_network() -> None:
     try:
         syscalls.enter_new_network_namespace()
     except OSError as problem:
-        raise errors.UsageError(
-            f"cannot create a private network: {redaction.reason(problem)}", hint=hint
-        ) from None
+        raise errors.UsageError(f"cannot create a private network: {redaction.reason(problem)}", hint=hint) from None

@@ -121,9 +121,7 @@ def main() -> None:
         if sys.stdin.fileno() in readable:
             if not (request := sys.stdin.readline()):
                 return
-            sys.stdout.write(
-                msgspec.json.encode(emulator.respond(msgspec.json.decode(request))).decode() + "\n"
-            )
+            sys.stdout.write(msgspec.json.encode(emulator.respond(msgspec.json.decode(request))).decode() + "\n")
             sys.stdout.flush()
 
 

@@ -61,9 +61,7 @@ def parse(text: str) -> Line:
     if bandwidths and line.bytes_per_s < _SLOWEST_BYTES_PER_S:
         raise errors.UsageError(f"the bandwidth of {text[:40]!r} is too low (minimum 32kbit)")
     if not 0 <= line.loss <= _HIGHEST_LOSS:
-        raise errors.UsageError(
-            f"the packet loss of {text[:40]!r} is out of range (0% to {_HIGHEST_LOSS:.0%})"
-        )
+        raise errors.UsageError(f"the packet loss of {text[:40]!r} is out of range (0% to {_HIGHEST_LOSS:.0%})")
     return line
 
 

@@ -93,9 +93,7 @@ class _Running:
         if self._line.round_trip_s:
             values["round_trips"] = (values["converged_ms"] - loopback_ms) / 1000 / self._line.round_trip_s
             for direction in ("down", "up"):
-                values[f"bytes_{direction}_per_site"] = (
-                    sum(after[direction]) - sum(before[direction])
-                ) / count
+                values[f"bytes_{direction}_per_site"] = (sum(after[direction]) - sum(before[direction])) / count
         return values
 
     async def reconnect(self) -> dict[str, float]:
@@ -152,9 +150,7 @@ async def _started(
             await asyncio.shield(running.emulator.end())
 
 
-async def _measure(
-    settings: Settings, system: running_system.System
-) -> AsyncGenerator[measures.Measure, None]:
+async def _measure(settings: Settings, system: running_system.System) -> AsyncGenerator[measures.Measure, None]:
     lines = [model.Line()] if CHANGE in settings.parts else []
     lines += sorted(settings.lines, key=lambda line: line.round_trip_s)
     loopback_ms = 0.0
@@ -182,9 +178,7 @@ async def _idle(settings: Settings) -> list[measures.Measure]:
     longest_s = site_heartbeat.LONGEST_S
     small = msgspec.structs.replace(settings, sites=2, servers=2)
     line = model.Line(settings.lines[0].round_trip_s)
-    async with _started(
-        small, tiercast_system.Tiercast(), line.round_trip_s, ("", f"{longest_s:g}s")
-    ) as running:
+    async with _started(small, tiercast_system.Tiercast(), line.round_trip_s, ("", f"{longest_s:g}s")) as running:
         await asyncio.sleep(metered_sites.ACTIVE_S + 3 * limits.HEARTBEAT_S)
         before = await running.emulator.ask({})
         await asyncio.sleep(longest_s)
@@ -206,9 +200,7 @@ def _is_ours(system: running_system.System) -> bool:
     return system.name == tiercast_system.Tiercast.name
 
 
-async def run(
-    settings: Settings, systems: Sequence[running_system.System]
-) -> AsyncGenerator[showing.Item, None]:
+async def run(settings: Settings, systems: Sequence[running_system.System]) -> AsyncGenerator[showing.Item, None]:
     """Yield the figures as they arrive. If another system fails, that is reported and the run continues. A failure
     of Tiercast raises `FailedError`.
     """

@@ -31,9 +31,7 @@ PARTS = ("drain", "flow", "send", "batches", "line", "memory")
     show_default=True,
     help="The number of entries of 1 KiB in all branches together.",
 )
-@click.option(
-    "--branches", type=click.IntRange(1, 20), default=10, show_default=True, help="The number of branches."
-)
+@click.option("--branches", type=click.IntRange(1, 20), default=10, show_default=True, help="The number of branches.")
 @click.option(
     "--part",
     "parts",
@@ -50,12 +48,8 @@ PARTS = ("drain", "flow", "send", "batches", "line", "memory")
     default=tuple(SYSTEMS),
     help="Measure only this system.",
 )
-@click.option(
-    "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
-)
-def outbox(
-    entries: int, branches: int, parts: Sequence[str], form: str, wanted: Sequence[str] = tuple(SYSTEMS)
-) -> int:
+@click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
+def outbox(entries: int, branches: int, parts: Sequence[str], form: str, wanted: Sequence[str] = tuple(SYSTEMS)) -> int:
     """Measure how fast branches deliver their backlogs, and compare that with etcd and NATS.
 
     `drain` delivers all entries on loopback, and then takes them. `flow` measures from the first `send` to the last
@@ -80,9 +74,7 @@ def outbox(
             ("tiercast",),
         ),  # the store takes 64 MiB of one outbox
     }
-    chosen = [
-        (load, [one for one in systems if one in wanted]) for load, systems in map(loads.__getitem__, parts)
-    ]
+    chosen = [(load, [one for one in systems if one in wanted]) for load, systems in map(loads.__getitem__, parts)]
     return showing.run(showing.Showing(form, None), _measure(chosen))
 
 
@@ -130,9 +122,7 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
         showing.message(f"{program} is not installed, so it is not measured")
         return []
     if load.is_synced and system == "nats" and not peers.can_sync_nats():
-        showing.message(
-            "this nats-server cannot sync each entry, so it is not measured; install version 2.10 or later"
-        )
+        showing.message("this nats-server cannot sync each entry, so it is not measured; install version 2.10 or later")
         return []
     case = f"{system}, {load.branches} x {load.entries} entries{f', {LINE}' if load.is_slow else ''}"
     case += f", {load.at_once} at a time" if load.at_once > 1 else ""
@@ -149,9 +139,7 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
         figures["send_to_handler_s" if load.is_live else "drain_s"] = drained.took_s
     if load.is_synced:
         figures["branch_cpu_us_per_entry"] = 1e6 * drained.branches_cpu_s / drained.entries
-        figures["total_cpu_us_per_entry"] = (
-            1e6 * (drained.branches_cpu_s + drained.head_office_cpu_s) / drained.entries
-        )
+        figures["total_cpu_us_per_entry"] = 1e6 * (drained.branches_cpu_s + drained.head_office_cpu_s) / drained.entries
     for batch, rate in drained.takes_per_s.items():
         figures[f"take_batch_{batch}_per_s"] = rate
         figures[f"take_batch_{batch}_of_arrival_percent"] = 100 * rate * drained.took_s / drained.entries

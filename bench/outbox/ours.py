@@ -26,15 +26,12 @@ SINGLE_SHARE = 50  # one in this many entries is taken without batches
 def _document(branches: list[addresses.ServerAddress], *, is_slow: bool, has_outbox: bool) -> str:
     network = {"network": "private"} if is_slow else {}
     server = {"address": HEAD_OFFICE.address, "public": workload.BEHIND_LINE}
-    central_site: dict[str, object] = (
-        {HEAD_OFFICE.site: {"servers": {HEAD_OFFICE.name: server}}} if is_slow else {}
-    )
+    central_site: dict[str, object] = {HEAD_OFFICE.site: {"servers": {HEAD_OFFICE.name: server}}} if is_slow else {}
     return json.dumps(
         {
             "schema": "tiercast/2",
             "keys": {"outbox": [TEMPLATE if has_outbox else "unused/{server}/"]},
-            "sites": central_site
-            | {one.site: {"servers": {one.name: one.address}, **network} for one in branches},
+            "sites": central_site | {one.site: {"servers": {one.name: one.address}, **network} for one in branches},
         }
     )
 
@@ -44,9 +41,7 @@ def _apply(world: cluster.World, document: str, wait: str) -> None:
     story.good(world.run("apply", "system.json", "--yes", "--wait", wait, "--timeout", story.WAIT))
 
 
-def _prepare(
-    world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load
-) -> list[list[str]]:
+def _prepare(world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load) -> list[list[str]]:
     """Start a system whose document lacks the outbox, so that the backlogs wait. Return each branch's keys."""
     place = ("--name", HEAD_OFFICE.name, "--address", HEAD_OFFICE.address, "--site", HEAD_OFFICE.site)
     story.good(world.run("server", "init", *place, "--dir", str(world.directory(HEAD_OFFICE.name))))
@@ -62,9 +57,7 @@ def _prepare(
             ("server", "enroll", branch.name, "-o", str(identity)),
             time.monotonic() + story.READY_S,
         )
-        while (
-            ran := world.run(*words)
-        ).code and time.monotonic() < deadline:  # the apply restarts the web role
+        while (ran := world.run(*words)).code and time.monotonic() < deadline:  # the apply restarts the web role
             time.sleep(workload.POLL_S)
         story.good(ran)
         folder = settings.ServerDirectoryLayout(world.directory(branch.name)).outbox
@@ -85,9 +78,7 @@ def _await_keys(client: tiercast.Client, keys: list[str]) -> float:
     return time.monotonic()
 
 
-def _drain(
-    world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load
-) -> workload.Drained:
+def _drain(world: cluster.World, branches: list[addresses.ServerAddress], load: workload.Load) -> workload.Drained:
     keys, client = _prepare(world, branches, load), tiercast.Client(retry=story.READY_S)
     (world.root / "system.json").write_text(
         _document(branches, is_slow=load.is_slow, has_outbox=True), encoding="utf-8"

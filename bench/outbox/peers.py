@@ -81,9 +81,7 @@ class _Client(nats_clients.Connection):
             "ack_policy": "explicit",
             "max_ack_pending": workload.BATCH,
         }
-        await _ask(
-            self, "$JS.API.CONSUMER.DURABLE.CREATE.SALES.book", {"stream_name": "SALES", "config": config}
-        )
+        await _ask(self, "$JS.API.CONSUMER.DURABLE.CREATE.SALES.book", {"stream_name": "SALES", "config": config})
 
     def delivered(self, value: bytes, reply: bytes) -> None:
         self._handle(value)
@@ -108,9 +106,7 @@ async def _start_nats(
     return client
 
 
-async def _start_leaves(
-    stack: contextlib.AsyncExitStack, load: workload.Load
-) -> tuple[_Client, list[_Client]]:
+async def _start_leaves(stack: contextlib.AsyncExitStack, load: workload.Load) -> tuple[_Client, list[_Client]]:
     """Start a hub, and for each branch a leaf node with a JetStream stream."""
     folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
     port, address = client_group.free_port(), workload.BEHIND_LINE if load.is_slow else "127.0.0.1"
@@ -118,9 +114,7 @@ async def _start_leaves(
     remote, leaves = f'remotes: [{{url: "nats://{address}:{port}"}}]', []
     for branch in range(load.branches):
         leaves.append(await _start_nats(stack, folder, f"b{branch}", remote, load))
-        await _ask(
-            leaves[-1], "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "subjects": [f"sales.{branch}"]}
-        )
+        await _ask(leaves[-1], "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "subjects": [f"sales.{branch}"]})
     await asyncio.sleep(5.0 if load.is_slow else 1.0)  # for the last leaf node to connect
     return hub, leaves
 

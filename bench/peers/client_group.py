@@ -137,9 +137,7 @@ async def connect_all(protocols: list[asyncio.Protocol], ports: list[int]) -> No
     """Connect each client to its port, a few at a time."""
     pairs = list(zip(protocols, ports, strict=True))
     for start in range(0, len(pairs), CONNECTING):
-        await asyncio.gather(
-            *(connect(protocol, port) for protocol, port in pairs[start : start + CONNECTING])
-        )
+        await asyncio.gather(*(connect(protocol, port) for protocol, port in pairs[start : start + CONNECTING]))
 
 
 def free_port() -> int:

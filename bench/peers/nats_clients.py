@@ -42,9 +42,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        options = msgspec.json.encode(
-            {"verbose": False, "pedantic": False, "name": "bench", "lang": "python"}
-        )
+        options = msgspec.json.encode({"verbose": False, "pedantic": False, "name": "bench", "lang": "python"})
         self._inbox = inbox = f"_INBOX.{os.urandom(8).hex()}"
         subscribed = "".join(f"SUB {inbox}.{place} {sid}\r\n" for sid, place in enumerate(_PLACES, 1))
         self.transport.write(b"CONNECT " + options + b"\r\n" + subscribed.encode())
@@ -104,9 +102,7 @@ class Connection(asyncio.Protocol):
             "deliver_subject": f"{self._inbox}.watch", "deliver_policy": "new", "ack_policy": "none",
             "filter_subject": keys, "max_deliver": 1, "mem_storage": True, "num_replicas": 1,
         }  # fmt: skip
-        answer = await self.ask(
-            f"$JS.API.CONSUMER.CREATE.{STREAM}", {"stream_name": STREAM, "config": config}
-        )
+        answer = await self.ask(f"$JS.API.CONSUMER.CREATE.{STREAM}", {"stream_name": STREAM, "config": config})
         if b'"error"' in answer:
             raise RuntimeError(answer.decode())
 

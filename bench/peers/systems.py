@@ -19,7 +19,9 @@ class Etcd:
 
     name = "etcd"
     flat = True
-    lacks = "no tree, no signatures; acks are durable puts. Client: lean gRPC of our own over HTTP/2, one connection each"
+    lacks = (
+        "no tree, no signatures; acks are durable puts. Client: lean gRPC of our own over HTTP/2, one connection each"
+    )
 
     def missing(self) -> str:
         return "" if shutil.which("etcd") else "not installed"
@@ -30,7 +32,8 @@ class Etcd:
         argv = (
             "etcd", "--name", "bench", "--data-dir", str(order.directory / "data"), "--log-level", "error",
             "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
-            "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"bench={peer_url}",
+            "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster",
+            f"bench={peer_url}",
         )  # fmt: skip
         made.servers.append(made.add(SERVER, await programs.start("etcd", argv, order.directory)))
         await _start_clients("etcd_clients", client, order, made)
@@ -51,13 +54,12 @@ class Redis:
         argv = (
             "redis-server", "--bind", client_group.HOST, "--port", str(port), "--save", "", "--appendonly", "no",
             "--dir", str(order.directory), "--loglevel", "warning", "--maxclients", str(order.agents + 64),
-            "--client-output-buffer-limit", "pubsub 0 0 0", "--tcp-backlog", "1024", "--logfile", "redis-server.log",  # where its stderr goes
+            # where its stderr goes
+            "--client-output-buffer-limit", "pubsub 0 0 0", "--tcp-backlog", "1024", "--logfile", "redis-server.log",
         )  # fmt: skip
         # Clients behind a line have no loopback address. The lines exist only in a private network namespace.
         more = ("--protected-mode", "no") if order.has_lines else ()
-        made.servers.append(
-            made.add(SERVER, await programs.start("redis-server", (*argv, *more), order.directory))
-        )
+        made.servers.append(made.add(SERVER, await programs.start("redis-server", (*argv, *more), order.directory)))
         await _start_clients("redis_clients", port, order, made, str(order.agents))
 
 
@@ -125,9 +127,7 @@ async def _start_clients(
     run = _Python(module, order, testbed)
 
     async def join() -> None:
-        publisher = await run(
-            running_system.PUBLISHER, running_system.PUBLISHER, str(port), str(order.agents)
-        )
+        publisher = await run(running_system.PUBLISHER, running_system.PUBLISHER, str(port), str(order.agents))
         await publisher.hear()
         agent_groups = [
             await run(
@@ -153,9 +153,7 @@ class _Launcher:
     def __init__(self, order: running_system.Order, made: running_system.Stand, *command: str) -> None:
         self._order, self._system, self._command = order, made, command
 
-    async def __call__(
-        self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
-    ) -> programs.Program:
+    async def __call__(self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()) -> programs.Program:
         """Start one process of the system under test. `behind` identifies the agents or the relay in that process
         by number. If the run emulates network links, these numbers determine which links the process uses.
         """
@@ -220,15 +218,12 @@ async def _start_tree(order: running_system.Order, begin: _Launcher, wanted: str
     port = str((await root.hear())["port"])
     agents_per_site = [len(range(site, order.agents, order.sites)) for site in range(order.sites)]
     relays = [
-        await begin(
-            RELAY, "relay", port, str(count), str(order.directory / f"relay{site}.body"), behind=[site]
-        )
+        await begin(RELAY, "relay", port, str(count), str(order.directory / f"relay{site}.body"), behind=[site])
         for site, count in enumerate(agents_per_site)
     ]
     ports = ",".join([str((await item.hear())["port"]) for item in relays])
     agent_groups = [
-        await begin(running_system.AGENTS, "agents", str(first), str(last), ports)
-        for first, last in order.shares()
+        await begin(running_system.AGENTS, "agents", str(first), str(last), ports) for first, last in order.shares()
     ]
     for program in agent_groups:
         await program.hear()

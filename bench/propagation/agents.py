@@ -27,9 +27,7 @@ _READY, _OK = messages.Level.READY, messages.Outcome.OK
 class Believing(signing.Keyring):
     """A keyring that accepts every signature, and checks only the kind and the cluster of an object."""
 
-    def verify_envelope(
-        self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None
-    ) -> bytes:
+    def verify_envelope(self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None) -> bytes:
         self._check_kind_and_cluster(envelope, kind, cluster)
         return envelope.payload
 
@@ -37,16 +35,12 @@ class Believing(signing.Keyring):
 class Agent:
     """A simulated server agent that acknowledges each revision as soon as it has accepted the revision."""
 
-    def __init__(
-        self, participants: roster.Roster, number: int, received: receipts.Receipts, mode: str
-    ) -> None:
+    def __init__(self, participants: roster.Roster, number: int, received: receipts.Receipts, mode: str) -> None:
         me = subscriber.Me(participants.cluster, messages.ChildKind.SHELL, "", participants.agent(number))
         kind = signing.Keyring if mode == roster.FULL else Believing
         keyring = kind.from_trusted_bundle(participants.seed.trust, participants.cluster)
         content = mirror.Content(mirror.SignedTrust(participants.seed.trust, keyring.body))
-        taking = object_verifier.Verifier(
-            content, encoding.BodyCache(), participants.cluster, lambda _body: None
-        )
+        taking = object_verifier.Verifier(content, encoding.BodyCache(), participants.cluster, lambda _body: None)
         taking.keyring = keyring
         self.subscriber = subscriber.Subscriber(me, taking, boot=1)
         self._received = received

@@ -93,12 +93,15 @@ class Size(click.ParamType[int]):
     default=None,
     help="The number of processes that host the agents (default: one per core).",
 )
-@click.option("--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False), default=None,
-              help="The directory for temporary stores and caches (default: the system's temporary directory).")  # fmt: skip
-@click.option("--html", "page", type=report.MADE, help="Write a self-contained HTML page with plots.")
 @click.option(
-    "--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench])."
+    "--dir",
+    "directory",
+    type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False),
+    default=None,
+    help="The directory for temporary stores and caches (default: the system's temporary directory).",
 )
+@click.option("--html", "page", type=report.MADE, help="Write a self-contained HTML page with plots.")
+@click.option("--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench]).")
 @printing.output_option("table", "json")
 def propagation(
     form: str,
@@ -135,7 +138,8 @@ def propagation(
     chosen = run.systems_of(peers, systems.PEERS)
     if parameters.mode == roster.FULL and len(chosen) > 1:
         raise errors.UsageError(
-            "--mode full cannot be compared with other systems, because their clients do not verify and store revisions",
+            "--mode full cannot be compared with other systems, because their clients do not verify "
+            "and store revisions",
             hint="omit --peers, or use --mode lean",
         )
     report.check((page, picture))

@@ -32,9 +32,7 @@ async def work(line: program.Line) -> None:
     )
     keyring = signing.Keyring.from_trusted_bundle(participants.seed.trust, participants.cluster)
     disk_cache = ledger.ConfigCache(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
-    content = mirror.from_ledger(
-        {mirror.TRUST_KEY: participants.seed.trust, **disk_cache.load().objects}, keyring
-    )
+    content = mirror.from_ledger({mirror.TRUST_KEY: participants.seed.trust, **disk_cache.load().objects}, keyring)
     cache, body = encoding.BodyCache(), disk_cache.body(content.digest)
     if body is not None:
         cache.add(content.digest, body)
@@ -47,9 +45,7 @@ async def work(line: program.Line) -> None:
             case _:
                 pass
 
-    driver = drivers.create_driver(
-        timed_relay.TimedRelay(machine), participants, me.server_id, perform, disk_cache
-    )
+    driver = drivers.create_driver(timed_relay.TimedRelay(machine), participants, me.server_id, perform, disk_cache)
     server = await driver.listen(roster.ADDRESS, int(sys.argv[4]))
     driver.start()
     parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)

@@ -102,9 +102,7 @@ class Agent(asyncio.Protocol):
         greeting, speaks = messages.GREETING, messages.PROTOCOL
         shell, numbers = messages.ChildKind.SHELL, self._numbers
         ack = None if self._acked is None else _state(self._acked, self._seq)
-        self._send(
-            messages.Hello(greeting, self._cluster, shell, "", 1, numbers, self._digest, b"", ack, speaks)
-        )
+        self._send(messages.Hello(greeting, self._cluster, shell, "", 1, numbers, self._digest, b"", ack, speaks))
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 the signature is asyncio's
         if not self.welcomed.done():
@@ -176,9 +174,7 @@ class Agent(asyncio.Protocol):
         self._offer, self._target, digest, chunk = newest, target, target.active.digest, offer.body
         if digest == self._digest:
             self._ack(target)
-        elif (
-            chunk is not None and chunk.digest == digest and len(chunk.data) == chunk.size and not chunk.base
-        ):
+        elif chunk is not None and chunk.digest == digest and len(chunk.data) == chunk.size and not chunk.base:
             self._whole(target, chunk.data)
         elif chunk is not None:
             self._piece(chunk)
@@ -286,9 +282,7 @@ class _Joining:
 
 
 def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
-    identity = authority.create_identity(
-        participants.authority, participants.agent(number), drivers.CLOCK.wall()
-    )
+    identity = authority.create_identity(participants.authority, participants.agent(number), drivers.CLOCK.wall())
     return credentials.Credentials(identity, drivers.CLOCK).client
 
 
@@ -327,9 +321,7 @@ async def work(line: program.Line) -> None:
         if "settle" in question:
             program.settle()
         if "report" in question:
-            line.print_reply(
-                **joining.received.report(question["report"]), traffic=drivers.traffic(joining.traffic)
-            )
+            line.print_reply(**joining.received.report(question["report"]), traffic=drivers.traffic(joining.traffic))
         else:
             line.print_reply(linked=joining.received.linked)
     beating.cancel()

@@ -65,11 +65,7 @@ class Watched:
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         outputs = self._machine.handle(event, now)
         tracker = self._ctx.master.convergence
-        if (
-            tracker.converged_at is not None
-            and tracker.version == self._target_version
-            and not self.converged.is_set()
-        ):
+        if tracker.converged_at is not None and tracker.version == self._target_version and not self.converged.is_set():
             self.converged_at = drivers.CLOCK.monotonic()
             self.converged.set()
         return outputs
@@ -178,9 +174,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         commands.put(keys.rollout(rollout_id), records.encode(rollout)),
         *pruned,
         *revision_changes.store_operations(version.revision, _CHANGES),
-        revision_traces.start_operation(
-            version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]
-        ),
+        revision_traces.start_operation(version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]),
     )
     guard = commands.compare_mod(keys.TARGET, current.target_mod)
     return context.Change(operations, after, compare=(guard,), caller=_CALLER, publish=True)
@@ -224,9 +218,7 @@ def acks(status: convergence.Convergence) -> int:
     """
     latest_acks = [status.facts[server].ack for server in status.targets]
     wanted = (status.version, status.digest, messages.Level.READY, messages.Outcome.OK)
-    return sum(
-        ack is not None and (ack.version, ack.digest, ack.level, ack.outcome) == wanted for ack in latest_acks
-    )
+    return sum(ack is not None and (ack.version, ack.digest, ack.level, ack.outcome) == wanted for ack in latest_acks)
 
 
 async def rested(ctx: RequestContext) -> int:

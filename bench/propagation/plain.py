@@ -51,9 +51,7 @@ class PlainDriver(driver.Driver):
 class _PlainServer(serve.Server):
     """Accepts connections like the product's server; an exchange of ids replaces the TLS handshake."""
 
-    def __init__(
-        self, listener: socket.socket, server_id: names.ServerId, side: driver.EventForwarder
-    ) -> None:
+    def __init__(self, listener: socket.socket, server_id: names.ServerId, side: driver.EventForwarder) -> None:
         super().__init__(listener, None, side)
         self._side = side
         self._server_id = server_id

@@ -79,9 +79,7 @@ def best_loop() -> str:
 def check_loops(wanted: Iterable[str]) -> None:
     """Raise `UsageError` if uvloop is requested but not installed."""
     if "uvloop" in wanted and importlib.util.find_spec("uvloop") is None:
-        raise errors.UsageError(
-            "uvloop is not installed", hint="install tiercast[speed], or use --loop asyncio"
-        )
+        raise errors.UsageError("uvloop is not installed", hint="install tiercast[speed], or use --loop asyncio")
 
 
 def settle() -> None:
@@ -94,9 +92,7 @@ def settle() -> None:
 
 async def _serve(work: Callable[[Line], Awaitable[None]]) -> None:
     reader = asyncio.StreamReader(LINE_BYTES)
-    await asyncio.get_running_loop().connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
-    )
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     line = Line(reader)
     try:
         await work(line)

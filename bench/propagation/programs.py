@@ -54,9 +54,7 @@ class Program:
         try:
             line = await asyncio.wait_for(self._process.stdout.readline(), timeout_s)
         except TimeoutError:
-            raise FailedError(
-                f"{self.name} did not respond within {timeout_s:.0f} s", hint=self.tail()
-            ) from None
+            raise FailedError(f"{self.name} did not respond within {timeout_s:.0f} s", hint=self.tail()) from None
         if not line:
             raise FailedError(f"{self.name} exited before it responded", hint=self.tail())
         answer: dict[str, Any] = msgspec.json.decode(line)

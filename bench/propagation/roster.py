@@ -61,9 +61,7 @@ class Roster(msgspec.Struct, frozen=True):
         ]
         placed = objects.AdmissionState.PLACED
         return tuple(
-            objects.Admission(
-                bootstrap.GENERATION, 2 + position, server, "", placed, names.ServerName(name), site, ()
-            )
+            objects.Admission(bootstrap.GENERATION, 2 + position, server, "", placed, names.ServerName(name), site, ())
             for position, (server, name, site) in enumerate(places)
         )
 
@@ -79,17 +77,12 @@ class Roster(msgspec.Struct, frozen=True):
         to authorize the relays' connections.
         """
         relays = [(self.site(n), names.ServerName(f"relay{n}"), relay_role(n)) for n in range(self.sites)]
-        labels = {
-            self.site(n): {site_heartbeat.LABEL: text} for n, text in enumerate(self.heartbeats) if text
-        }
+        labels = {self.site(n): {site_heartbeat.LABEL: text} for n, text in enumerate(self.heartbeats) if text}
         return expansion.expand(
             model.Document(
                 schema=model.SCHEMA,
                 general=model.General(master_domain="bench"),
-                sites={
-                    site: model.Site(type="communication", labels=labels.get(site, {}))
-                    for site, _, _ in relays
-                },
+                sites={site: model.Site(type="communication", labels=labels.get(site, {})) for site, _, _ in relays},
                 servers={server: model.Server(interfaces={"lan": ADDRESS}) for _, server, _ in relays},
                 roles={role: model.Role(type=core_params.IC, order=1) for _, _, role in relays},
                 structure={site: {server: (role,)} for site, server, role in relays},

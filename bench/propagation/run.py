@@ -108,8 +108,7 @@ def _series(parameters: RunParameters, root: pathlib.Path) -> Series:
     for change in parameters.changes:
         endless = workload.bodies(shape, change)
         documents[change] = [
-            workload.write(endless, WARM_UP + parameters.counted(turn), root)
-            for turn in range(parameters.rounds)
+            workload.write(endless, WARM_UP + parameters.counted(turn), root) for turn in range(parameters.rounds)
         ]
     return documents
 
@@ -154,9 +153,7 @@ async def _measure_revisions(
     watch = cpu_load.Watch().begin(testbed)
     result: list[tuple[int, running_system.Measured]] = []
     for number, published in enumerate(documents):
-        report(
-            f"round {turn + 1} of {parameters.rounds}: {name}, {change}, revision {number + 1} of {len(documents)}"
-        )
+        report(f"round {turn + 1} of {parameters.rounds}: {name}, {change}, revision {number + 1} of {len(documents)}")
         measured = await testbed.measure(published, parameters.agents)
         if number >= WARM_UP:
             result.append((number - WARM_UP + 1, measured))
@@ -194,9 +191,7 @@ def _result(
         publish_ms=measured.publish_ms,
         payload_ms=measured.payload_ms,
         convergence_ms=measured.convergence_ms,
-        server_cpu_s=round(
-            sum(process.cpu_s for process in measured.processes if process.role not in clients), 6
-        ),
+        server_cpu_s=round(sum(process.cpu_s for process in measured.processes if process.role not in clients), 6),
         processes=measured.processes,
         hops=measured.hops,
         foreign=round(foreign, 3),

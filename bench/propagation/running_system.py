@@ -160,7 +160,8 @@ class Stand:
         received = sum(report["received"] for report in reports)
         if answer["acks"] != agents or received != agents:
             raise programs.FailedError(
-                f"a revision did not reach all {agents} agents: {answer['acks']} sent an ack, and {received} received the document"
+                f"a revision did not reach all {agents} agents: {answer['acks']} sent an ack, and "
+                f"{received} received the document"
             )
         last = max(report["last"] for report in reports)
         moved = self._flows(flows, await self._traffic())
@@ -238,9 +239,7 @@ class Stand:
     async def _traffic(self) -> Mapping[str, Sequence[Mapping[str, int]]]:
         result: dict[str, list[Mapping[str, int]]] = {}
         for role in dict.fromkeys(role for role, _ in self.hops.values()):
-            answers: list[dict[str, Any]] = [
-                await program.ask({"report": ""}) for program in self.programs[role]
-            ]
+            answers: list[dict[str, Any]] = [await program.ask({"report": ""}) for program in self.programs[role]]
             result[role] = [answer["traffic"] for answer in answers]
         return result
 

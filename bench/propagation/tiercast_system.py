@@ -60,9 +60,7 @@ class Tiercast:
         await mic.ask({"converged": True}, LINKED_S)
         made.hops = {"mic-ic": (running_system.PUBLISHER, "out"), "ic-agent": (running_system.AGENTS, "in")}
 
-    async def again(
-        self, number: int, order: running_system.Order, made: running_system.Stand
-    ) -> programs.Program:
+    async def again(self, number: int, order: running_system.Order, made: running_system.Stand) -> programs.Program:
         """Restart a stopped site relay with its previous cache and port. The new process also measures the latency
         of its event loop.
         """

@@ -100,9 +100,7 @@ def system(servers: int, sites: int, seed: int = 7) -> model.Document:
 
 def _site(name: names.SiteName) -> model.Site:
     master = name == "s0"
-    return model.Site(
-        type="master_communication" if master else "communication", domains=("bench",) if master else ()
-    )
+    return model.Site(type="master_communication" if master else "communication", domains=("bench",) if master else ())
 
 
 def _program(rng: random.Random) -> model.Role:
@@ -125,12 +123,8 @@ def _document(shape: Shape, rng: random.Random) -> model.Document:
     roles: dict[names.RoleName, model.Role] = {}
     for number in range(count):
         site, server = names.SiteName(f"s{number % shape.sites}"), names.ServerName(f"a{number}")
-        servers[server] = model.Server(
-            interfaces={"lan": f"10.{number >> 14}.{number >> 7 & 127}.{number & 127}"}
-        )
-        placed = tuple(
-            names.RoleName(f"r{number}-{place}") for place in range(ROLES if spare_bytes > 0 else 1)
-        )
+        servers[server] = model.Server(interfaces={"lan": f"10.{number >> 14}.{number >> 7 & 127}.{number & 127}"})
+        placed = tuple(names.RoleName(f"r{number}-{place}") for place in range(ROLES if spare_bytes > 0 else 1))
         roles |= {name: _role(rng) for name in placed}
         structure.setdefault(site, {})[server] = placed
     return model.Document(

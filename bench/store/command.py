@@ -35,7 +35,10 @@ QUESTIONS = ("puts", "failover", "pause", "memory")
     multiple=True,
     default=("puts",),
     show_default=True,
-    help="What to measure: puts per second, recovery after the leader is killed, the pause caused by a 50 MB snapshot, or memory with 50 MB stored.",
+    help=(
+        "What to measure: puts per second, recovery after the leader is killed, the pause caused by a 50 MB snapshot, "
+        "or memory with 50 MB stored."
+    ),
 )
 @click.option(
     "--seconds",
@@ -137,12 +140,8 @@ async def _compare(
             for name in _systems():
                 with _place(directory) as base:
                     for row in await _measure_puts(systems[name](base, count), count, seconds):
-                        result.setdefault((row.system, row.members, row.clients, row.size_bytes), []).append(
-                            row
-                        )
-    return [
-        _median(rows) for _key, rows in sorted(result.items(), key=lambda item: (item[0][1:], item[0][0]))
-    ]
+                        result.setdefault((row.system, row.members, row.clients, row.size_bytes), []).append(row)
+    return [_median(rows) for _key, rows in sorted(result.items(), key=lambda item: (item[0][1:], item[0][0]))]
 
 
 async def _measure_puts(system: ours.Ours | etcd.Etcd, members: int, seconds: float) -> list[load.Row]:

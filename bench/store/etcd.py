@@ -74,7 +74,8 @@ def arguments(base: pathlib.Path, ports: Mapping[str, tuple[int, int]]) -> list[
         client_url, peer_url = f"http://{ours.HOST}:{client}", f"https://{ours.HOST}:{peer}"
         result.append((
             "etcd", "--name", name, "--data-dir", str(base / name), "--log-level", "error",
-            "--listen-client-urls", client_url, "--advertise-client-urls", client_url, "--quota-backend-bytes", str(8 << 30),
+            "--listen-client-urls", client_url, "--advertise-client-urls", client_url, "--quota-backend-bytes",
+            str(8 << 30),
             "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", cluster,
             "--peer-auto-tls",
         ))  # fmt: skip
@@ -120,15 +121,11 @@ class Etcd:
 
     async def start(self) -> None:
         for argv in self._argv:
-            self._processes.append(
-                await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL)
-            )
+            self._processes.append(await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL))
         first = self._ports["e0"][0]
         self._clients = [await client_group.reached(Client, first) for _ in range(CONNECTIONS)]
         async with asyncio.timeout(30):
-            for _ in (
-                self._clients
-            ):  # each of them, so that all know the server's windows before large data is sent
+            for _ in self._clients:  # each of them, so that all know the server's windows before large data is sent
                 await self.put(b"/ready", b"")
 
     async def put(self, key: bytes, value: bytes) -> None:

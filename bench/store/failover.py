@@ -84,9 +84,7 @@ class Ours:
     async def put(self, writer: int, member: int, key: bytes) -> None:
         link = self._links.get((writer, member))
         if link is None or link.closed:
-            link = self._links[writer, member] = await service.dial(
-                self._group.base, self._group.names[member]
-            )
+            link = self._links[writer, member] = await service.dial(self._group.base, self._group.names[member])
         await link.commit(commands.Txn(success=(commands.put(key, bytes(100)),)))
 
     async def kill_leader(self) -> float:
@@ -133,9 +131,7 @@ class Etcd:
     async def put(self, writer: int, member: int, key: bytes) -> None:
         link = self._links.get((writer, member))
         if link is None:
-            link = self._links[writer, member] = await client_group.reached(
-                etcd.Client, self._clients[member]
-            )
+            link = self._links[writer, member] = await client_group.reached(etcd.Client, self._clients[member])
         try:
             async with asyncio.timeout(ATTEMPT_S):
                 await link.put(key, bytes(100))

@@ -176,12 +176,8 @@ class Group:
         """Ask the running members, and return the member that claims to be the leader. If several do, return the
         one with the highest term. If none does, return None.
         """
-        reports = [
-            (name, await self.query_status(name)) for name, member in self.members.items() if member.running
-        ]
-        leading = [
-            (item[0].term, name) for name, item in reports if item is not None and item[0].leader == name
-        ]
+        reports = [(name, await self.query_status(name)) for name, member in self.members.items() if member.running]
+        leading = [(item[0].term, name) for name, item in reports if item is not None and item[0].leader == name]
         return max(leading)[1] if leading else None
 
     def end(self) -> None:

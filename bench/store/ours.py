@@ -68,10 +68,7 @@ class Ours:
         issuer = authority.create_authority(CLUSTER, Clock().wall())
         plan = Plan(
             {name: (HOST, free_port()) for name in members},
-            {
-                name: authority.create_identity(issuer, names.ServerId(name), Clock().wall())
-                for name in members
-            },
+            {name: authority.create_identity(issuer, names.ServerId(name), Clock().wall()) for name in members},
         )
         (self._base / "plan").write_bytes(msgspec.msgpack.encode(plan))
         for name in members:

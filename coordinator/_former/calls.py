@@ -91,16 +91,10 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
     if document is None:
         return {}
     target, keep = ctx.state.content.target, 0 if record.restarts_together else record.policy.keep
-    promoted = (
-        target.content.restart_policy.promoted
-        if target and target.content.restart_policy
-        else record.promoted
-    )
+    promoted = target.content.restart_policy.promoted if target and target.content.restart_policy else record.promoted
     return await plan.run_in_thread_if_large(
         ctx.state,
-        lambda: replica_sets.restart_order(
-            expansion.expand(document), keep, record.policy.keep_per, promoted
-        ),
+        lambda: replica_sets.restart_order(expansion.expand(document), keep, record.policy.keep_per, promoted),
     )
 
 
@@ -118,10 +112,11 @@ def standby_obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Itera
         roles = {str(one): role for one in standby_group.instances if (role := standby.role_of(old, one))}
         if len({role.contest or role.name for role in roles.values()}) > 1:
             title = standby.display_name(standby_group.name)
-            message = f"{wording.listing(roles)} would form the group {title}, but they have not been replicating each other's data"
-            step = (
-                "set `enabled: false` for the roles whose data may be replaced, and apply that change first"
+            message = (
+                f"{wording.listing(roles)} would form the group {title}, but they have not been "
+                "replicating each other's data"
             )
+            step = "set `enabled: false` for the roles whose data may be replaced, and apply that change first"
             yield change_rules.Obstacle("D14", title, message, (step,))
 
 
@@ -140,14 +135,14 @@ def named(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> s
 def opening(ctx: context.RequestContext) -> Iterator[str]:
     """Yield a line with the servers that `--now` would restart, if any server waits for a window."""
     if waiting := restart_status.waiting_for_windows(ctx):
-        yield f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"
+        yield (
+            f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"
+        )
 
 
 def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> Iterator[str]:
     """Yield the lines that say which waiting changes the `servers` of an urgent change also start."""
-    owing = {
-        server: restart for server, restart in pending.restarts_by_server(ctx).items() if server in servers
-    }
+    owing = {server: restart for server, restart in pending.restarts_by_server(ctx).items() if server in servers}
     if servers:
         yield f"urgent: these servers start the change now: {named(ctx, servers)}"
     for revision in sorted({number for restart in owing.values() for number in restart.changes}):
@@ -158,7 +153,10 @@ def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> 
     if others := len(set(restart_status.waiting_for_windows(ctx)).difference(servers)):
         yield f"the maintenance window stays in force for {wording.count(others, 'other server')}"
     if (running := ctx.state.latest_rollout.in_progress) is not None and not running.activated:
-        yield f"the staged rollout of revision {running.version.revision} continues under a new number, and includes this change"
+        yield (
+            f"the staged rollout of revision {running.version.revision} continues under a new number, "
+            "and includes this change"
+        )
 
 
 def next_restarts(
@@ -199,9 +197,7 @@ def describe(
     if policy.auto_revert:
         lines.append("auto-revert: the change is reverted if a server fails")
     if policy.confirm_s:
-        lines.append(
-            f"confirmation: the change is reverted unless it is confirmed within {policy.confirm_s:g} s"
-        )
+        lines.append(f"confirmation: the change is reverted unless it is confirmed within {policy.confirm_s:g} s")
     if policy.window and difference is not None:
         sites = {entry.site for entry in known.values() if entry.name in difference.affected_servers}
         windows = {site: (conditions.window_of(ctx, policy, document, site),) for site in sites}

@@ -188,14 +188,10 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
         for former, current in names.items():
             class_name, _, member = former.rpartition(".")
             if class_name:
-                setattr(
-                    vars(module)[class_name], member, _FormerMember(member, current, keywords.get(former))
-                )
+                setattr(vars(module)[class_name], member, _FormerMember(member, current, keywords.get(former)))
         for path in keywords.keys() - names.keys():
             class_name, _, name = path.rpartition(".")
-            _accept_keywords_in_place(
-                vars(module)[class_name] if class_name else module, name, keywords[path]
-            )
+            _accept_keywords_in_place(vars(module)[class_name] if class_name else module, name, keywords[path])
 
 
 class _AttributeFinder(importlib.abc.MetaPathFinder):

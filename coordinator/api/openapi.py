@@ -13,22 +13,35 @@ from coordinator.apitypes import base, routes
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
     "machines": "Return the last known facts about all machines instead of the metrics of the system.",
-    "name": "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to use in validation errors.",
+    "name": (
+        "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to "
+        "use in validation errors."
+    ),
     "message": "The reason for the change, which is recorded in the history.",
     "find_unused": "Also return the names of the artifacts that no kept revision and no site uses.",
     "application": "The application to which the request is limited.",
     "dry_run": "Validate the request without changing anything.",
     "if_revision": "Make the change only if this is the active revision.",
     "index": "Wait until the response's index is greater than this value.",
-    "by_site": "Include the server counts of each site. These counts are available only for the rollout of the active revision.",
+    "by_site": (
+        "Include the server counts of each site. These counts are available only for the rollout of "
+        "the active revision."
+    ),
     "full": "List every item in the text of the plan, instead of shortening long lists.",
     "after": "Continue after this position: the `next` value of the previous page, or the id of an event.",
-    "server": "Return only results for this server. In the list of revisions, the value `*` adds a summary of the changes to every revision.",
+    "server": (
+        "Return only results for this server. In the list of revisions, the value `*` adds a summary of the changes "
+        "to every revision."
+    ),
     "type": "Return only roles of this type.",
     "wait": "The maximum time to wait, such as 20s.",
     "site": "Return only results for this site.",
-    "label": "Return only results whose labels meet these comma-separated conditions: `key=value`, `key!=value` or `key`.",
-    "like": "Return only results for roles that are based on these templates, given as comma-separated names or patterns.",
+    "label": (
+        "Return only results whose labels meet these comma-separated conditions: `key=value`, `key!=value` or `key`."
+    ),
+    "like": (
+        "Return only results for roles that are based on these templates, given as comma-separated names or patterns."
+    ),
     "allow_removals": "The maximum number of servers and roles that the change may remove.",
     "all": "Include the join tokens that can no longer be used.",
     "on": "Read the log on this server instead of the role's current server.",
@@ -45,13 +58,22 @@ _ABOUT_QUERY = {
     "before": "Return only the entries whose number is lower than this value.",
     "limit": "The maximum number of entries to return.",
     "key": "The key. A key that does not start with / is relative to /kv/.",
-    "prefix": "For keys, set to true to treat `key` as a prefix. For secrets, return only the secrets whose names start with this text.",
-    "revision": "The store revision at which to read, or from which to watch. For a rollout, the revision with which its release began.",
+    "prefix": (
+        "For keys, set to true to treat `key` as a prefix. For secrets, return only the secrets whose names start "
+        "with this text."
+    ),
+    "revision": (
+        "The store revision at which to read, or from which to watch. For a rollout, the revision with "
+        "which its release began."
+    ),
     "keys_only": "Return the keys without their values.",
     "encoding": "Set to base64 if keys or values are binary.",
     "domain": "Return only results for this domain.",
     "person": "Return only results for this account.",
-    "oldest_first": "Return the entries oldest first, starting after the number in `after`. By default, the entries are returned newest first, starting before the number in `before`.",
+    "oldest_first": (
+        "Return the entries oldest first, starting after the number in `after`. By default, the entries are returned "
+        "newest first, starting before the number in `before`."
+    ),
     "with_params": "Include the role's parameters.",
     "since": "Return only entries from this time on, as Unix time in seconds.",
     "who": "Return only entries of this account, as it is named in the audit log.",
@@ -71,7 +93,9 @@ _QUERY: dict[str, dict[str, Any]] = {
 }  # fmt: skip
 _HEADERS: dict[str, dict[str, Any]] = {
     "Idempotency-Key": {
-        "description": "Makes retries safe. A repeated request with the same key and content receives the original response.",
+        "description": (
+            "Makes retries safe. A repeated request with the same key and content receives the original response."
+        ),
         "schema": {"type": "string", "pattern": r"^[\x21-\x7e]{1,128}$"},
     },
     "If-Match": {
@@ -81,7 +105,10 @@ _HEADERS: dict[str, dict[str, Any]] = {
     "Last-Event-ID": {"description": "Continue after this event.", "schema": _TEXT},
 }
 _AS_OF = {
-    "description": "Present if no coordinator is reachable and the response comes from the cache: `<generation>.<revision>, <age in seconds>`.",
+    "description": (
+        "Present if no coordinator is reachable and the response comes from the cache: "
+        "`<generation>.<revision>, <age in seconds>`."
+    ),
     "schema": _TEXT,
 }
 _Known = dict[type[msgspec.Struct], dict[str, Any]]
@@ -97,9 +124,7 @@ def document() -> dict[str, Any]:
     for shape, field in selectors.IN_BODY.items():  # a generated client would send the empty default
         del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
     for shape in {_body_type(route) for route in routes.ROUTES}:
-        _keep_released_option_types(
-            shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {})
-        )
+        _keep_released_option_types(shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {}))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
@@ -160,9 +185,7 @@ def _simplify_schema(schema: Any) -> Any:  # noqa: ANN401 a JSON value
     if not isinstance(schema, dict):
         return schema
     redundant = isinstance(schema.get("enum"), list) and isinstance(schema.get("type"), str)
-    result = {
-        key: _simplify_schema(item) for key, item in schema.items() if not (redundant and key == "type")
-    }
+    result = {key: _simplify_schema(item) for key, item in schema.items() if not (redundant and key == "type")}
     if result.get("items") is False:  # generators reject this form of a tuple's length
         del result["items"]
         result["maxItems"] = len(result["prefixItems"])

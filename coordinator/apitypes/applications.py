@@ -72,7 +72,9 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     """The application's version in the active document."""
     versions: tuple[Version, ...]
-    """The active version, those of the unfinished releases, and those that sites still run or have missed, newest first."""
+    """The active version, those of the unfinished releases, and those that sites still run or have missed, newest
+    first.
+    """
     releases: tuple[stages.Release, ...]
     """The unfinished releases, oldest first."""
     sites: tuple[Site, ...]

@@ -117,7 +117,9 @@ class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
     rollback: bool = False
     """Plan a rollback to the revision in `source`, instead of an apply."""
     application: str = ""
-    """See `Apply.application`. With `rollback`, `source` may be empty, which selects the application's previous version."""
+    """See `Apply.application`. With `rollback`, `source` may be empty, which selects the application's previous
+    version.
+    """
 
 
 class Planned(msgspec.Struct, frozen=True):
@@ -407,7 +409,9 @@ class ServerView(msgspec.Struct, frozen=True):
     application_revisions: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
     """The revision of each application that runs a later one than `revision`. The field is absent if there is none."""
     release_names: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
-    """The first revision of each renumbered release that the server runs, by application, or under `""` for `revision`."""
+    """The first revision of each renumbered release that the server runs, by application, or under `""` for
+    `revision`.
+    """
 
 
 class LowDisk(msgspec.Struct, frozen=True):
@@ -430,7 +434,9 @@ class SiteView(msgspec.Struct, frozen=True):
     download: str = ""
     """The download progress of the artifacts that the site's servers are waiting for."""
     owes: str = ""
-    """The restart that the site's offline servers still owe, with its maintenance window, and any unfinished restart."""
+    """The restart that the site's offline servers still owe, with its maintenance window, and any
+    unfinished restart.
+    """
     health: str = ""
     """The worst health among the installed servers. A site is degraded if only some of them are offline."""
     progress: str = ""
@@ -616,7 +622,9 @@ class RevisionView(msgspec.Struct, frozen=True):
     first_revision: int = 0
     """The revision with which the release began, if other changes have since given the release this revision."""
     activated_as: int = 0
-    """The later revision with which this revision's staged rollout became active, because other changes had passed it."""
+    """The later revision with which this revision's staged rollout became active, because other changes had
+    passed it.
+    """
     outcome_of: int = 0
     """The earlier release that this revision contains, if `outcome` is the outcome of that release."""
     replaced: bool = False

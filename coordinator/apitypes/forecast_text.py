@@ -42,7 +42,10 @@ def _lines(prediction: forecast.Forecast, *, full: bool) -> Iterator[str]:
         changes = format_early_start(started, prediction.restarts)
         yield f"warning early: {changes} start ahead of their maintenance window{instead}"
     if sites := wording.listing(prediction.postponed_fixes, NAMES):
-        yield f"warning urgent_fix: until this rollout has ended, an urgent fix can only start together with a later release at {sites}"
+        yield (
+            "warning urgent_fix: until this rollout has ended, an urgent fix can only start together with a later "
+            f"release at {sites}"
+        )
 
 
 def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Iterator[str]:
@@ -65,15 +68,16 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
     for group in groups if full else groups[:GROUPS]:
         heading = f"{_format_time(group)}: {_format_location(group, by_site=by_site, full=full)}"
         lines = blocks.setdefault((heading, group.sites), [heading])
-        lines.append(
-            f"    {_programs(group, full=full)}; {_format_strategy(group)}{_format_cause(group, prediction)}"
-        )
+        lines.append(f"    {_programs(group, full=full)}; {_format_strategy(group)}{_format_cause(group, prediction)}")
     yield from (line for lines in blocks.values() for line in lines)
     if not full and (rest := groups[GROUPS:]):
         yield f"later restarts: {_sites(rest)}; `-o json` lists them all"
     if scheduled:
         numbers = sorted({number for group in scheduled for number in group.waiting_revisions})
-        yield f"still waiting as scheduled{(numbers and f' for {_revisions(numbers, prediction)}') or ''}: {_sites(scheduled)}"
+        yield (
+            f"still waiting as scheduled{(numbers and f' for {_revisions(numbers, prediction)}') or ''}: "
+            f"{_sites(scheduled)}"
+        )
     for note in prediction.notes if full else prediction.notes[:NOTES]:
         yield f"warning {note.kind}: {note.message}" if note.kind in _WARNINGS else note.message
     if not full and len(prediction.notes) > NOTES:
@@ -149,7 +153,9 @@ def _programs(group: forecast.Restarts, *, full: bool) -> str:
         return "; ".join(f"{action} {', '.join(items)}" for action, items in by_action.items())
     servers = wording.listing((one.server for one in group.servers), PROGRAMS, total=group.server_count)
     is_upgrade = all(program.action == forecast.UPGRADE for program, _ in listed)
-    return f"{qualifier}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
+    return (
+        f"{qualifier}{'upgrade tiercast' if is_upgrade else wording.count(group.program_count, 'program')} on {servers}"
+    )
 
 
 def _format_strategy(group: forecast.Restarts) -> str:
@@ -162,9 +168,7 @@ def _format_strategy(group: forecast.Restarts) -> str:
         return "together, because no replica can stay up"
     turns = "in turn" if group.keep == 1 else f"in turn, keeping {group.keep} replicas up"
     if group.interrupted:
-        return (
-            f"{turns}, but no replica of {wording.listing(group.interrupted, PROGRAMS)} stays up at its site"
-        )
+        return f"{turns}, but no replica of {wording.listing(group.interrupted, PROGRAMS)} stays up at its site"
     return turns
 
 

@@ -140,9 +140,7 @@ class Parser(Generic[_Kind]):
             return None
         (size_bytes,) = _unpack_header(buffer)
         if size_bytes > self.limit_bytes:
-            raise errors.ProtocolError(
-                f"the frame is too large: {size_bytes} bytes (limit {self.limit_bytes})"
-            )
+            raise errors.ProtocolError(f"the frame is too large: {size_bytes} bytes (limit {self.limit_bytes})")
         end = HEADER_BYTES + size_bytes
         if len(buffer) < end:
             return None

@@ -120,8 +120,8 @@ class RunView(msgspec.Struct, frozen=True):
     id: str
     state: str
     """The state of the run: `waiting` for an earlier run, `running`, or one of the results `succeeded`, `failed`,
-    `timed-out`, `interrupted` and `skipped`. A run that has not started is `queued` (until its server reconnects), `offline`,
-    `rejected` or `cancelled`. `unknown` means that the server did not respond, so the run may have started.
+    `timed-out`, `interrupted` and `skipped`. A run that has not started is `queued` (until its server reconnects),
+    `offline`, `rejected` or `cancelled`. `unknown` means that the server did not respond, so the run may have started.
     """
     detail: str = ""
     exit_code: int | None = None

@@ -59,11 +59,7 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> str:
         """Return the key for display, with bytes that are not UTF-8 escaped."""
-        return (
-            base64.b64decode(self.key).decode("utf-8", "backslashreplace")
-            if self.encoding == "base64"
-            else self.key
-        )
+        return base64.b64decode(self.key).decode("utf-8", "backslashreplace") if self.encoding == "base64" else self.key
 
 
 class Reporter(msgspec.Struct, frozen=True, kw_only=True):
@@ -249,8 +245,8 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AwaitTurn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Waits until `key`, which was created at `revision`, is the oldest key with the prefix `queue`. The response is sent
-    after at most `wait_s` seconds.
+    """Waits until `key`, which was created at `revision`, is the oldest key with the prefix `queue`. The response is
+    sent after at most `wait_s` seconds.
     """
 
     queue: str
@@ -325,8 +321,8 @@ class LocalWrite(msgspec.Struct, frozen=True, kw_only=True):
 
 class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Removes the outbox entries that a consumer has processed, and claims the next ones under `prefix` for as long as
-    `lease` lasts. A lease holds entries of one outbox at a time. If no entry is free, the response is sent after at most
-    `wait_s` seconds.
+    `lease` lasts. A lease holds entries of one outbox at a time. If no entry is free, the response is sent after at
+    most `wait_s` seconds.
     """
 
     prefix: str

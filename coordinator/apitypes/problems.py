@@ -22,7 +22,9 @@ class OpenProblem(msgspec.Struct, frozen=True):
     """Something that needs an operator's attention."""
 
     id: str
-    """The kind and the subject, as in `role/b001-a/shop`. The ID stays the same if the cause or the severity changes."""
+    """The kind and the subject, as in `role/b001-a/shop`. The ID stays the same if the cause or the
+    severity changes.
+    """
     kind: str
     severity: str
     """`critical`, `warning` or `info`."""

@@ -85,7 +85,9 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     health: str = ""
     progress: str = ""
     presence: str = ""
-    """The role's condition, as in the list of roles. The three fields are empty if the role is disabled or not placed."""
+    """The role's condition, as in the list of roles. The three fields are empty if the role is disabled or
+    not placed.
+    """
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

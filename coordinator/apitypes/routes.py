@@ -181,7 +181,8 @@ ROUTES = (
           body=Body.DOCUMENT, query=("name", "full"), codes=("not_found", "conflict")),
     Route(_V.APPLY, "POST", CFG + "/apply", _ADMINISTRATOR,
           base.Apply, base.Applied, "rollout.submit:apply",
-          "Apply a document as the new active revision. Returns 202 with the location of the rollout, or 200 if nothing changes.",
+          "Apply a document as the new active revision. Returns 202 with the location of the rollout, or 200 if "
+          "nothing changes.",
           mutates=True, body=Body.DOCUMENT, query=("name", "message", "dry_run", "if_revision", "allow_removals"),
           success=202, codes=_OF_CHANGE),
     Route(_V.ROLLBACK, "POST", CFG + "/rollback", _ADMINISTRATOR,
@@ -349,7 +350,8 @@ ROUTES = (
           codes=("not_found",), other_domains=True),
     Route(_V.JOB_START, "POST", CFG + "/jobs/runs", _OPERATOR,
           jobs.StartRuns, jobs.RunsView, "jobs.runs:start",
-          "Start one run of each job. If a job's server is offline, the run can be queued. Returns without waiting for the runs to finish.",
+          "Start one run of each job. If a job's server is offline, the run can be queued. Returns without waiting "
+          "for the runs to finish.",
           mutates=True, body=Body.SMALL, codes=("not_found", "refused")),
     Route(_V.JOB_RESULTS, "POST", CFG + "/jobs/results", _OPERATOR,
           jobs.ReadRuns, jobs.RunsView, "jobs.runs:results",
@@ -361,11 +363,13 @@ ROUTES = (
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.BUNDLE, "POST", CFG + "/bundles", _ADMINISTRATOR,
           bundles.CreateBundle, bundles.BundleView, "servers.bundles:create",
-          "Create a signed bundle of the active revision and its encrypted secrets, for a site that receives its configuration as a file.",
+          "Create a signed bundle of the active revision and its encrypted secrets, for a site that receives its "
+          "configuration as a file.",
           mutates=True, body=Body.SMALL, codes=("not_found", "refused")),
     Route(_V.RECEIPT, "POST", CFG + "/bundles/receipts", _OPERATOR,
           bundles.SubmitReceipt, bundles.ReceiptView, "jobs.receipts:record_receipt",
-          "Submit the receipt of an imported bundle, so that the coordinator records the acknowledgements of the site's servers.",
+          "Submit the receipt of an imported bundle, so that the coordinator records the acknowledgements of the "
+          "site's servers.",
           mutates=True, body=Body.VALUES, codes=("refused",)),
     Route(_V.SWITCHOVER, "POST", CFG + "/groups/{group}/switchover", _OPERATOR,
           programs.Switchover, programs.Switching, "programs.switchover:switch",
@@ -377,7 +381,8 @@ ROUTES = (
           body=Body.DOCUMENT, codes=("not_found",)),
     Route(_V.EVENTS, "GET", CFG + "/events", _VIEWER,
           views.Events, views.Event, "views.events:wait_for_events",
-          "Stream the system's events as server-sent events. The stream resumes after the event in the Last-Event-ID header, or sends `reset` if that event is no longer available.",
+          "Stream the system's events as server-sent events. The stream resumes after the event in the Last-Event-ID "
+          "header, or sends `reset` if that event is no longer available.",
           query=("after",), streams=True),
     Route(_V.PAST_EVENTS, "GET", CFG + "/past-events", _VIEWER,
           views.PastEvents, views.PastEventsView, "views.past_events:list_events",
@@ -417,7 +422,8 @@ ROUTES = (
     Route(_V.SSO_FINISH, "POST", ADMIN + "/login/sso/finish", _ANYONE,
           sso.Finish, people.Issued, "sso.login:finish",
           "Finish a single sign-on login with the identity provider's redirect, and receive a token.",
-          mutates=True, body=Body.SMALL, success=201, codes=_OF_PROVIDER, other_domains=True, any_scope=True, secret=True),
+          mutates=True, body=Body.SMALL, success=201, codes=_OF_PROVIDER, other_domains=True, any_scope=True,
+          secret=True),
     Route(_V.SSO_SHOW, "GET", ADMIN + "/sso", _ADMINISTRATOR,
           kv.Nothing, sso.SettingsView, "sso.settings:show",
           "Get the settings and the group mappings of single sign-on.", codes=("not_found",)),
@@ -434,7 +440,8 @@ ROUTES = (
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.SSO_UNMAP, "POST", ADMIN + "/sso/groups/remove", _ADMINISTRATOR,
           sso.UnmapGroup, people.Done, "sso.settings:unmap_group",
-          "Remove the mapping from a group of the identity provider to an access role.", mutates=True, body=Body.SMALL, codes=("not_found",)),
+          "Remove the mapping from a group of the identity provider to an access role.", mutates=True, body=Body.SMALL,
+          codes=("not_found",)),
     Route(_V.SSO_REVOKE, "POST", ADMIN + "/sso/sessions/revoke", _ADMINISTRATOR,
           sso.Revoke, people.Done, "sso.settings:revoke",
           "End the single sign-on sessions of one user or of all users.",
@@ -478,11 +485,13 @@ ROUTES = (
           mutates=True, codes=("not_found", "refused"), other_domains=True),
     Route(_V.DOMAINS, "GET", ADMIN + "/domains", _VIEWER,
           people.ListDomains, people.DomainsView, "people.domains:list_domains",
-          "List the domains. Each entry has the domain's sites, its number of accounts, and its entities (domain data that a role stores).",
+          "List the domains. Each entry has the domain's sites, its number of accounts, and its entities (domain data "
+          "that a role stores).",
           other_domains=True),
     Route(_V.ATTACH, "POST", ADMIN + "/domains/{domain}/entities", _ADMINISTRATOR,
           people.Attach, people.Done, "people.domains:attach_entity",
-          "Attach an entity (data of the domain) to the role that stores it. While the entity is attached, the role can neither stop nor move to another server (rule D7).",
+          "Attach an entity (data of the domain) to the role that stores it. While the entity is attached, the role "
+          "can neither stop nor move to another server (rule D7).",
           mutates=True, body=Body.SMALL, codes=("not_found",), other_domains=True),
     Route(_V.DETACH, "DELETE", ADMIN + "/domains/{domain}/entities/{entity}", _ADMINISTRATOR,
           people.Detach, people.Done, "people.domains:detach_entity",
@@ -502,7 +511,8 @@ ROUTES = (
           "Read a page of the audit log, which records changes and rejected requests."),
     Route(_V.PREPARE, "POST", CFG + "/prepare", _ADMINISTRATOR,
           base.Apply, prepare.Prepared, "rollout.submit:prepare",
-          "Prepare a revision: send a document to every reachable server, which checks the document but does not run it yet.",
+          "Prepare a revision: send a document to every reachable server, which checks the document "
+          "but does not run it yet.",
           mutates=True, body=Body.DOCUMENT, query=("name", "message", "dry_run", "if_revision", "allow_removals"),
           codes=_OF_CHANGE),
     Route(_V.WITHDRAW, "POST", CFG + "/withdraw", _ADMINISTRATOR,
@@ -519,7 +529,8 @@ ROUTES = (
           codes=("not_found",)),
     Route(_V.STAGES, "GET", CFG + "/stages", _VIEWER,
           stages.Look, stages.StagesView, "rollout.reports.views:poll_rollout",
-          "Return the most recent staged rollout, or with `any_kind` the current rollout of any kind. Supports long polling.",
+          "Return the most recent staged rollout, or with `any_kind` the current rollout of any kind. "
+          "Supports long polling.",
           codes=("not_found",)),
     Route(_V.STEER, "POST", CFG + "/stages/{action}", _ADMINISTRATOR,
           stages.Steer, stages.StagesView, "rollout.steering:steer",
@@ -582,11 +593,13 @@ ROUTES = (
           "Report which role on which server uses which version of each secret."),
     Route(_V.SECRET_PUT, "POST", ADMIN + "/secrets", _OPERATOR,
           secrets.Put, secrets.Stored, "secret_changes.secret_verbs:put",
-          "Set the value of a secret. If roles use the secret, the new value is rolled out. An operator's token needs a `secrets` scope.",
+          "Set the value of a secret. If roles use the secret, the new value is rolled out. An operator's token needs "
+          "a `secrets` scope.",
           mutates=True, body=Body.VALUES, secret=True, codes=("invalid", *_OF_CHANGE)),
     Route(_V.SECRET_ROTATE, "POST", ADMIN + "/secrets/rotate", _OPERATOR,
           secrets.Rotate, secrets.Rotated, "secret_changes.secret_rotation:rotate",
-          "Give the matching secrets new generated values, and roll the values out as one revision. An operator's token needs a `secrets` scope.",
+          "Give the matching secrets new generated values, and roll the values out as one revision. An operator's "
+          "token needs a `secrets` scope.",
           mutates=True, body=Body.SMALL, codes=("invalid", *_OF_CHANGE)),
     Route(_V.SECRET_REMOVE, "POST", ADMIN + "/secrets/remove", _OPERATOR,
           secrets.Remove, secrets.Removed, "secret_changes.secret_verbs:remove",
@@ -659,7 +672,8 @@ ROUTES = (
           "Upload one chunk of a packed (compressed) artifact.", mutates=True, frequent=True, body=Body.VALUES),
     Route(_V.ARTIFACT_PUT, "POST", ADMIN + "/artifacts", _OPERATOR,
           artifacts.Put, artifacts.Stored, "artifacts.uploads:put",
-          "Verify and replicate an uploaded artifact, and give it a name. Repeat the request until the state is `stored`.",
+          "Verify and replicate an uploaded artifact, and give it a name. Repeat the request until the "
+          "state is `stored`.",
           mutates=True, body=Body.SMALL, codes=("conflict",)),
     Route(_V.ARTIFACT_DOWNLOAD, "GET", ADMIN + "/artifacts/content", _OPERATOR,
           artifacts.Download, artifacts.Content, "artifacts.verbs:download",
@@ -698,16 +712,32 @@ class PageRoute(msgspec.Struct, frozen=True):
 
 
 PAGES = {
-    ("GET", "/metrics/servers"): PageRoute(_VIEWER, "List the servers as scrape targets for Prometheus' `http_sd_configs`."),
+    ("GET", "/metrics/servers"): PageRoute(
+        _VIEWER, "List the servers as scrape targets for Prometheus' `http_sd_configs`."
+    ),
     ("GET", "/pages/{name}"): PageRoute(_ANYONE, "Get a file of the web UI.", codes=("not_found",)),
     ("GET", "/docs"): PageRoute(_ANYONE, "Redirect to the manual.", 308),
-    ("GET", "/docs/{page}"): PageRoute(_ANYONE, "Get a page of the manual, if Tiercast was installed from a release.", codes=("not_found",)),
-    ("GET", sso.CALLBACK): PageRoute(_ANYONE, "Get the web UI. The identity provider redirects the browser to this path, and the web UI then finishes the login."),
-    ("GET", "/session"): PageRoute(_VIEWER, "Get the session's account, and the anti-forgery token that the web UI must send with every request that changes something."),
+    ("GET", "/docs/{page}"): PageRoute(
+        _ANYONE, "Get a page of the manual, if Tiercast was installed from a release.", codes=("not_found",)
+    ),
+    ("GET", sso.CALLBACK): PageRoute(
+        _ANYONE,
+        "Get the web UI. The identity provider redirects the browser to this path, and the web UI then "
+        "finishes the login.",
+    ),
+    ("GET", "/session"): PageRoute(
+        _VIEWER,
+        "Get the session's account, and the anti-forgery token that the web UI must send with every request that "
+        "changes something.",
+    ),
     ("POST", "/session"): PageRoute(
-        _ANYONE, "Start a browser session with a name and password, with the code of a login link, or through single sign-on.", 204,
+        _ANYONE,
+        "Start a browser session with a name and password, with the code of a login link, or through single sign-on.",
+        204,
         ("too_large", "media_type", "slow", "unknown_outcome", *_OF_PROVIDER),
     ),
     ("DELETE", "/session"): PageRoute(_VIEWER, "End the browser session.", 204, ("refused", "unknown_outcome")),
-    ("POST", "/session/link"): PageRoute(_VIEWER, "Create a one-time code that logs a browser in with the caller's token.", 201),
-}  # fmt: skip
+    ("POST", "/session/link"): PageRoute(
+        _VIEWER, "Create a one-time code that logs a browser in with the caller's token.", 201
+    ),
+}

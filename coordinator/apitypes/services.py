@@ -1,4 +1,6 @@
-"""Defines the request and the response for the list of services. The conventions of `coordinator.apitypes.base` apply."""
+"""Defines the request and the response for the list of services. The conventions of
+`coordinator.apitypes.base` apply.
+"""
 
 import msgspec
 

@@ -47,8 +47,4 @@ def is_default(field: msgspec.structs.FieldInfo, value: object) -> bool:
     """Return whether a field has its default value, and can therefore be omitted from a request."""
     if field.default_factory is not msgspec.NODEFAULT:
         return bool(field.default_factory() == value)
-    return (
-        field.default is not msgspec.NODEFAULT
-        and type(field.default) is type(value)
-        and field.default == value
-    )
+    return field.default is not msgspec.NODEFAULT and type(field.default) is type(value) and field.default == value

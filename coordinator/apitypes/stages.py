@@ -262,8 +262,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """
     waiting_for: str = ""
     """A code for what the rollout is waiting for: `checks`, `servers`, `healthy_time`, `keep`, `reconnect`,
-    `pilot`, `recovery`, `window`, `turn`, `freeze`, `download`, `migration`, `confirmation`, `coordinator`, `capacity` or
-    `error`. Later versions may add values.
+    `pilot`, `recovery`, `window`, `turn`, `freeze`, `download`, `migration`, `confirmation`, `coordinator`, `capacity`
+    or `error`. Later versions may add values.
     """
     hint: str = ""
     """What the user can do to let the rollout continue."""

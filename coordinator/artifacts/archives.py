@@ -90,9 +90,7 @@ def unpack_stream(
     except (*_DAMAGE, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise
-        raise errors.UsageError(
-            f"{name} is damaged, incomplete, or not a tar or zip archive", hint=hint
-        ) from error
+        raise errors.UsageError(f"{name} is damaged, incomplete, or not a tar or zip archive", hint=hint) from error
     folder = os.fsencode(scratch)
     return sources.Source(
         manifest.from_entries(members.entries.values()),
@@ -135,9 +133,7 @@ class _Members:
         self._count += 1
         self._total_bytes += size
         manifest.check_size(self._count, self._total_bytes)
-        if self._total_bytes > max(
-            limits.ARCHIVE_RATIO_FROM_BYTES, limits.ARCHIVE_RATIO * self._archive_bytes
-        ):
+        if self._total_bytes > max(limits.ARCHIVE_RATIO_FROM_BYTES, limits.ARCHIVE_RATIO * self._archive_bytes):
             raise errors.TooLargeError(
                 f"the archive's compression ratio is too high: an archive of {units.format_size(self._archive_bytes)} "
                 f"expands to at least {units.format_size(self._total_bytes)} "
@@ -205,9 +201,7 @@ def _read_tar(stream: IO[bytes], members: _Members) -> None:
                     "is damaged or consists of several tar archives: data follows the end of the archive"
                 )
         if budgeted.position < archive.offset + tarfile.BLOCKSIZE:
-            raise _UnreadableArchiveError(
-                "is incomplete, or was written without the end marker of a tar archive"
-            )
+            raise _UnreadableArchiveError("is incomplete, or was written without the end marker of a tar archive")
 
 
 def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: _Members) -> None:
@@ -239,8 +233,7 @@ def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: 
 def _read_zip(file: IO[bytes], members: _Members) -> None:
     with zipfile.ZipFile(file) as archive:
         listed = [
-            (member, members.validate_member(_zip_name(member), member.file_size))
-            for member in archive.infolist()
+            (member, members.validate_member(_zip_name(member), member.file_size)) for member in archive.infolist()
         ]
         for member, path in listed:
             if member.flag_bits & _ZIP_ENCRYPTED:
@@ -249,9 +242,7 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                     hint="unpack the archive yourself and upload the folder",
                 )
             if method := _ZIP_METHODS.get(member.compress_type):
-                raise _UnreadableArchiveError(
-                    f"uses the zip compression method {method}, which is not supported"
-                )
+                raise _UnreadableArchiveError(f"uses the zip compression method {method}, which is not supported")
             mode = member.external_attr >> 16 if member.create_system == _ZIP_UNIX else 0
             if stat.S_ISDIR(mode) or _zip_name(member).endswith(b"/"):
                 members.add(Entry(path, Kind.FOLDER, mode & manifest.PERMISSIONS or manifest.FOLDER_MODE))
@@ -277,9 +268,7 @@ def _zip_name(member: zipfile.ZipInfo) -> bytes:
     """
     name = member.orig_filename
     stored = name.encode("utf-8" if member.flag_bits & _ZIP_UTF8 else "cp437")
-    current = struct.pack(
-        "<BI", 1, zlib.crc32(stored)
-    )  # the field's version, and the name that it belongs to
+    current = struct.pack("<BI", 1, zlib.crc32(stored))  # the field's version, and the name that it belongs to
     for data in _zip_extras(member, _ZIP_UNICODE_PATH):
         if data.startswith(current) and data != current:
             stored = data.removeprefix(current)

@@ -17,9 +17,7 @@ import msgspec
 from coordinator.artifacts import sources
 from coordinator.artifacts.manifest import Entry, Kind
 
-_CACHED = re.compile(
-    rb"(?P<folder>(?:.*/)?)__pycache__/(?P<module>[^/]+)\.cpython-3(?P<minor>\d+)(?:\.opt-\d)?\.pyc"
-)
+_CACHED = re.compile(rb"(?P<folder>(?:.*/)?)__pycache__/(?P<module>[^/]+)\.cpython-3(?P<minor>\d+)(?:\.opt-\d)?\.pyc")
 _OLDEST_MINOR = 11  # earlier versions of Python use another hash function
 _HEADER = struct.Struct("<4I")  # the magic number, the flags, and the time and size of the source
 _CHECKED_HASH = 0b11
@@ -50,9 +48,7 @@ def convert_to_hash_based(source: sources.Source, scratch: pathlib.Path) -> sour
     def locate(entry: Entry) -> bytes:
         return os.fsencode(scratch / entry.content.hex()) if entry.path in converted else source.locate(entry)
 
-    return sources.Source(
-        tuple(converted.get(entry.path, entry) for entry in source.entries), locate, source.times
-    )
+    return sources.Source(tuple(converted.get(entry.path, entry) for entry in source.entries), locate, source.times)
 
 
 def _convert_to_hashed(source: sources.Source, cached: Entry, module: Entry) -> bytes:

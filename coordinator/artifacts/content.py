@@ -123,9 +123,7 @@ def load_base(artifacts: store.Store, base: str) -> sources.Source | None:
     try:
         return load(artifacts, base) if base else None
     except errors.DamagedError as error:
-        raise pack.DamagedBaseError(
-            f"the previous version of the artifact is damaged: {error.message}"
-        ) from error
+        raise pack.DamagedBaseError(f"the previous version of the artifact is damaged: {error.message}") from error
 
 
 def import_pack(
@@ -146,9 +144,7 @@ def import_pack(
                 tuple(pack.new_files(entries, () if base is None else base.entries, known or ()))
             )
             store.check_space(scratch, new_bytes + _INODE_BYTES * len(entries))
-            _write_files(
-                reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy, known
-            )
+            _write_files(reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy, known)
         _put_in_place(artifacts, digest, name, scratch, entries)
     except pack.DamagedBaseError:
         artifacts.mark_damaged(base_digest)
@@ -213,9 +209,7 @@ def _write_files(
     """Create an artifact's files, folders and links in a new folder. The files are write-protected, but the folders
     are left writable so that the caller can still move or repair their contents.
     """
-    in_base = (
-        {} if base is None else {entry.content: entry for entry in base.entries if entry.kind is Kind.FILE}
-    )
+    in_base = {} if base is None else {entry.content: entry for entry in base.entries if entry.kind is Kind.FILE}
     written: dict[bytes, Entry] = {}
     for entry in (_TOP, *target.entries):
         file_path = target.locate(entry)

@@ -148,7 +148,8 @@ def check(manifest: Manifest) -> None:
             )
         if _parent(entry.path) not in folders:
             raise errors.UsageError(
-                f"the artifact's entry {quote_path(entry.path)} is inside {quote_path(_parent(entry.path))}, which is not a folder"
+                f"the artifact's entry {quote_path(entry.path)} is inside "
+                f"{quote_path(_parent(entry.path))}, which is not a folder"
             )
         if entry.kind is Kind.FOLDER:
             folders.add(entry.path)
@@ -157,7 +158,8 @@ def check(manifest: Manifest) -> None:
     for path, target in links.items():
         if not target or b"\0" in target or len(target) > limits.ARTIFACT_PATH_BYTES:
             raise errors.UsageError(
-                f"the symbolic link {quote_path(path)} has an invalid target: the target is empty, is too long or contains a NUL byte"
+                f"the symbolic link {quote_path(path)} has an invalid target: the target is empty, is too long or "
+                "contains a NUL byte"
             )
         if _link_escapes_artifact(path, links):
             raise errors.UsageError(

@@ -78,20 +78,14 @@ class DamagedBaseError(errors.DamagedError):
     code = "damaged_base"
 
 
-def new_files(
-    entries: manifest.Manifest, base: manifest.Manifest, known: Container[bytes] = ()
-) -> Iterator[Entry]:
+def new_files(entries: manifest.Manifest, base: manifest.Manifest, known: Container[bytes] = ()) -> Iterator[Entry]:
     """Yield the files whose content must go into a pack. Content that the receiver already has in its previous
-    version (`base`), or whose digest is in `known`, is skipped. If several files are identical, only the first is yielded.
+    version (`base`), or whose digest is in `known`, is skipped. If several files are identical, only the first is
+    yielded.
     """
     seen = {entry.content for entry in base if entry.kind is Kind.FILE}
     for entry in entries:
-        if (
-            entry.kind is Kind.FILE
-            and entry.size
-            and entry.content not in seen
-            and entry.content not in known
-        ):
+        if entry.kind is Kind.FILE and entry.size and entry.content not in seen and entry.content not in known:
             seen.add(entry.content)
             yield entry
 
@@ -171,9 +165,7 @@ def _blocks(
     data, reference = bytearray(), list[_Range]()
 
     def block() -> Block:
-        result = Block(
-            len(data), tuple(reference), _compress_with_reference(data, _read_reference(base, reference))
-        )
+        result = Block(len(data), tuple(reference), _compress_with_reference(data, _read_reference(base, reference)))
         data.clear()
         reference.clear()
         return result
@@ -185,10 +177,7 @@ def _blocks(
             data += piece
             reference += similar.ranges(entry, offset, piece)
             done += len(piece)
-            if (
-                len(data) + sum(length for _, _, length in reference) >= 2 * SMALL_BYTES
-                or entry.size > SMALL_BYTES
-            ):
+            if len(data) + sum(length for _, _, length in reference) >= 2 * SMALL_BYTES or entry.size > SMALL_BYTES:
                 yield block()
                 progress(done, total)
     if data:
@@ -227,9 +216,7 @@ class _SimilarFiles:
         """
         if self._base is None:
             return []
-        index = next(
-            (self._indexes[key] for key in _similarity_keys(entry.path) if key in self._indexes), None
-        )
+        index = next((self._indexes[key] for key in _similarity_keys(entry.path) if key in self._indexes), None)
         if index is None:
             return []
         old = self._base.entries[index]
@@ -331,9 +318,7 @@ class Reader:
         old = b"" if base is None else manifest.encode(base.entries)
         encoded = _apply_patch(self.header.patch, old, self.header.size)
         if manifest.digest(encoded) != self.header.digest:
-            raise DamagedPackError(
-                "the list of files in the transferred artifact does not match the artifact's digest"
-            )
+            raise DamagedPackError("the list of files in the transferred artifact does not match the artifact's digest")
         entries = manifest.decode(encoded)
         if manifest.encode(entries) != encoded:
             raise DamagedPackError(
@@ -348,33 +333,28 @@ class Reader:
         digest, left = hashlib.sha256(), entry.size
         while left:
             if not self._block:
-                piece = self._block = memoryview(
-                    b""
-                )  # an empty view of the previous block would keep it in memory
+                piece = self._block = memoryview(b"")  # an empty view of the previous block would keep it in memory
                 self._block = memoryview(self._next_block())
             piece, self._block = self._block[:left], self._block[left:]
             digest.update(piece)
             output.write(piece)
             left -= len(piece)
         if digest.digest() != entry.content:
-            raise DamagedPackError(
-                f"the transferred file {manifest.quote_path(entry.path)} does not match its digest"
-            )
+            raise DamagedPackError(f"the transferred file {manifest.quote_path(entry.path)} does not match its digest")
 
     def _next_block(self) -> bytes:
         block = self._read_record(Block)
         if sum(length for _, _, length in block.reference) > _REFERENCE_BYTES:
             raise DamagedPackError(
-                "the transferred artifact is invalid: a block of its patch refers to too much data from the previous version"
+                "the transferred artifact is invalid: a block of its patch refers to too much data "
+                "from the previous version"
             )
         return _apply_patch(block.patch, _read_reference(self._base, block.reference), block.size)
 
     def _read_record(self, kind: type[_Record]) -> _Record:
         length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
         try:
-            return msgspec.msgpack.decode(
-                self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind
-            )
+            return msgspec.msgpack.decode(self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise DamagedPackError("the transferred artifact is damaged and cannot be decoded") from error
 

@@ -35,9 +35,7 @@ class Description(msgspec.Struct, frozen=True):
     platforms: tuple[str, ...]
     """The architectures and versions of Python, such as `x86_64-3.11`."""
     files: tuple[
-        tuple[
-            str, Annotated[int, msgspec.Meta(ge=0)], Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
-        ],
+        tuple[str, Annotated[int, msgspec.Meta(ge=0)], Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]],
         ...,
     ]
     """The path, size and SHA-256 digest of each file."""
@@ -93,13 +91,9 @@ def load_from_folder(folder: pathlib.Path) -> tuple[sources.Source, Description]
 
 def load_from_archive(unpacked: sources.Source) -> tuple[sources.Source, Description]:
     """Return the release in an unpacked archive. Raises `UsageError` unless the archive has a complete release."""
-    files = {
-        entry.path.partition(b"/")[2]: entry for entry in unpacked.entries if entry.kind is manifest.Kind.FILE
-    }
+    files = {entry.path.partition(b"/")[2]: entry for entry in unpacked.entries if entry.kind is manifest.Kind.FILE}
     if INDEX.encode() not in files:
-        raise errors.UsageError(
-            f"this is not a release of Tiercast, because it has no {INDEX}", hint=NOT_A_RELEASE
-        )
+        raise errors.UsageError(f"this is not a release of Tiercast, because it has no {INDEX}", hint=NOT_A_RELEASE)
     index, description = read_index(pathlib.Path(os.fsdecode(unpacked.locate(files[INDEX.encode()]))))
     entries = _entries(index, description)
     for entry in entries:

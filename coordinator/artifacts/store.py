@@ -114,9 +114,7 @@ class Store(msgspec.Struct, frozen=True):
     def unshared_digests(self) -> frozenset[str]:
         """Return the digests of the verified artifacts that may contain copies of other artifacts' files."""
         folders = (folder for folder in listing(self.root) if DIGEST.fullmatch(folder.name))
-        return frozenset(
-            one.name for one in folders if not os.access(one / SHARED, os.F_OK) and self.has(one.name)
-        )
+        return frozenset(one.name for one in folders if not os.access(one / SHARED, os.F_OK) and self.has(one.name))
 
     def remove(self, digest: str) -> None:
         """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError` on failure."""

@@ -129,8 +129,8 @@ class Download:
         self._window = CongestionWindow()
         self._connected_at = now
         self._first_response_s = math.inf
-        """The round trip of the `ArtifactRequest`. A download that has waited for its turn starts on an uplink that others have
-        filled, and would mistake their queue for the delay of the line.
+        """The round trip of the `ArtifactRequest`. A download that has waited for its turn starts on an uplink that
+        others have filled, and would mistake their queue for the delay of the line.
         """
         self._requested = 0
         self._pending: collections.deque[tuple[int, float]] = collections.deque()
@@ -177,9 +177,7 @@ class Download:
         if self._offer is None and (progress.total or progress.problem):
             self.progress = progress
         else:
-            self.progress = messages.Progress(
-                self.progress.done, self.progress.total, is_queued=progress.is_queued
-            )
+            self.progress = messages.Progress(self.progress.done, self.progress.total, is_queued=progress.is_queued)
             self._arrivals = collections.deque([(now, self.progress.done)])
 
     def _stalled_progress(self, problem: str, failure: str) -> messages.Progress:

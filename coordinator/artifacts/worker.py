@@ -79,13 +79,12 @@ async def run(artifacts: store.Store, task: Task) -> content.Summary:
     if child.returncode:
         cause = child.stderr.decode(errors="replace").strip().rpartition("\n")[2][:200]
         raise errors.TiercastError(
-            f"the child process for packing, unpacking and verifying artifacts ended with status {child.returncode}{cause and f': {cause}'}"
+            "the child process for packing, unpacking and verifying artifacts ended with status "
+            f"{child.returncode}{cause and f': {cause}'}"
         )
     result = msgspec.msgpack.decode(child.stdout, type=_Result)
     if result.code:
-        raise next((kind for kind in _ERRORS if kind.code == result.code), errors.TiercastError)(
-            result.message
-        )
+        raise next((kind for kind in _ERRORS if kind.code == result.code), errors.TiercastError)(result.message)
     return result.summary
 
 

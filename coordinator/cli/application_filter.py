@@ -21,7 +21,9 @@ def explain_rejection() -> Iterator[None]:
 
 
 def require_confirmed(application: str, confirmed: object) -> None:
-    """Raise `UsageError` unless a response confirms that it is limited to the requested application, if there is one."""
+    """Raise `UsageError` unless a response confirms that it is limited to the requested application, if
+    there is one.
+    """
     if application and confirmed != application:
         raise _unsupported_error()
 

@@ -85,9 +85,7 @@ class Transfer:
                 self._console.sleep(next(delays_s))
             else:
                 factor = 2 if clock.monotonic() - first < PART_S else 0.5
-                self.part_bytes = min(
-                    artifacts.CHUNK_BYTES, max(PART_MIN_BYTES, int(self.part_bytes * factor))
-                )
+                self.part_bytes = min(artifacts.CHUNK_BYTES, max(PART_MIN_BYTES, int(self.part_bytes * factor)))
                 self._has_answered = True
                 return answer
 
@@ -120,7 +118,9 @@ def upload(
         if uploads == UPLOADS:
             raise errors.NoCoordinatorError(
                 f"the artifact was uploaded {UPLOADS} times, but the coordinator lost the uploaded data each time",
-                hint="run `tiercast status` to check that the coordinator is stable, and then upload the artifact again",
+                hint=(
+                    "run `tiercast status` to check that the coordinator is stable, and then upload the artifact again"
+                ),
             )
         if not uploads:
             _write_pack(console, source, scratch)
@@ -161,9 +161,7 @@ def download(console: session.Session, client: api_client.Client, name: str, pat
     transfer, bar, pack_id = Transfer(console, client), Bar(console, "downloading"), ""
     with path.open("wb") as file:
         while True:
-            query = urllib.parse.urlencode(
-                {"name": name, "offset": file.tell(), "length": transfer.part_bytes}
-            )
+            query = urllib.parse.urlencode({"name": name, "offset": file.tell(), "length": transfer.part_bytes})
             part = transfer.call(api_client.Ask(path=f"{PATH}/content?{query}")).as_(artifacts.Content)
             if not part.pack:
                 console.progress("the coordinator is compressing the artifact")

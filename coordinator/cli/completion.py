@@ -68,9 +68,7 @@ def secrets(context: click.Context, _parameter: click.Parameter, begun: str) -> 
 
 def artifacts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.ADMIN}/artifacts")).as_(
-            artifact_types.Artifacts
-        )
+        view = client.call(_build_quick_request(f"{api_client.ADMIN}/artifacts")).as_(artifact_types.Artifacts)
         return (artifact.name for artifact in view.artifacts)
 
     return _complete(context, begun, found)
@@ -108,9 +106,7 @@ def _build_quick_request(path: str) -> api_client.Ask:
     return api_client.Ask(path=path, timeout_s=PATIENCE_S, patient=False)
 
 
-def _complete(
-    context: click.Context, prefix: str, result: Callable[[api_client.Client], Iterable[str]]
-) -> list[str]:
+def _complete(context: click.Context, prefix: str, result: Callable[[api_client.Client], Iterable[str]]) -> list[str]:
     console = context.find_object(session.Session)
     if console is None:
         return []

@@ -1,4 +1,5 @@
-"""Explains on stderr that a list is empty or incomplete because a filter names a site, server or role type that does not exist.
+"""Explains on stderr that a list is empty or incomplete because a filter names a site, server or role type that does
+not exist.
 
 The explanation changes neither stdout nor the exit code, because a script may filter by a name before that name
 exists.

@@ -31,15 +31,37 @@ _Result = TypeVar("_Result")
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
-    options.selector_option("--site", metavar="SITE", shell_complete=completion.sites,
-                     help="Select sites by name or pattern. Separate several values with commas, or repeat the option."),
-    options.selector_option("--on", metavar="SERVER", shell_complete=completion.servers,
-                     help="Select servers by name or pattern. Separate several values with commas, or repeat the option."),
-    click.option("--label", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
-                     help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
-    options.selector_option("--like", metavar="TEMPLATE",
-                     help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
-)  # fmt: skip
+    options.selector_option(
+        "--site",
+        metavar="SITE",
+        shell_complete=completion.sites,
+        help="Select sites by name or pattern. Separate several values with commas, or repeat the option.",
+    ),
+    options.selector_option(
+        "--on",
+        metavar="SERVER",
+        shell_complete=completion.servers,
+        help="Select servers by name or pattern. Separate several values with commas, or repeat the option.",
+    ),
+    click.option(
+        "--label",
+        multiple=True,
+        callback=options.split_entries,
+        metavar="KEY=VALUE",
+        help=(
+            "Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY "
+            "alone for any value. Can be repeated."
+        ),
+    ),
+    options.selector_option(
+        "--like",
+        metavar="TEMPLATE",
+        help=(
+            "Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched "
+            "against role names instead."
+        ),
+    ),
+)
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -87,9 +109,7 @@ def fetch_all_pages(
 
 def servers(client: api_client.Client, selector: selection.Selector) -> tuple[base.ServerView, ...]:
     """Return the servers that a selector matches."""
-    return msgspec.convert(
-        fetch_all_pages(client, "servers", selector)["servers"], tuple[base.ServerView, ...]
-    )
+    return msgspec.convert(fetch_all_pages(client, "servers", selector)["servers"], tuple[base.ServerView, ...])
 
 
 def describe_role(client: api_client.Client, role: str) -> programs.RoleDescribed:
@@ -114,9 +134,9 @@ def find_generated_roles(client: api_client.Client, word: str, selector: selecti
     rows = () if is_pattern(word) else _roles(client, selector)
     if any(row.role == word for row in rows):
         return []
-    generated = [
-        row for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)
-    ] or [row for row in rows if role_copies.is_numbered_name(word, row.role, row.server, row.site)]
+    generated = [row for row in rows if role_copies.is_qualified_name(word, row.role, row.server, row.site)] or [
+        row for row in rows if role_copies.is_numbered_name(word, row.role, row.server, row.site)
+    ]
     generated = generated or [row for row in rows if role_copies.is_companion_name(word, row.role)]
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
@@ -136,10 +156,7 @@ def select_with_short_names(
     except errors.TiercastError as error:
         if api_client.code_of(error) != "not_found":
             raise
-        by_word = (
-            [target.role for target in find_generated_roles(client, word, selector)] or [word]
-            for word in typed
-        )
+        by_word = ([target.role for target in find_generated_roles(client, word, selector)] or [word] for word in typed)
         generated = tuple(dict.fromkeys(name for names in by_word for name in names))
         if generated == typed:
             raise
@@ -163,10 +180,7 @@ def select_roles(
         for row in _matching(rows, word, role_type):
             target = Target(row.role, row.server, row.site, row.state, row.type)
             # A role with `standby_on` has a row for each instance. Prefer the one that the API addresses by default.
-            if (
-                matched.setdefault(row.role, target) != target
-                and describe_role(client, row.role).server == row.server
-            ):
+            if matched.setdefault(row.role, target) != target and describe_role(client, row.role).server == row.server:
                 matched[row.role] = target
     if not matched:
         raise no_match_error(client, selector, words, role_type)
@@ -175,9 +189,7 @@ def select_roles(
         if not _matching(rows, word, role_type):
             if not _matching(_roles(client, everywhere), word, role_type):
                 raise no_match_error(client, everywhere, (word,), role_type)
-            session.current().message(
-                f"warning: {no_match_error(client, selector, (word,), role_type).message}"
-            )
+            session.current().message(f"warning: {no_match_error(client, selector, (word,), role_type).message}")
     return list(matched.values())
 
 
@@ -185,8 +197,7 @@ def _matching(rows: Sequence[views.RoleRow], word: str, role_type: str) -> list[
     return [
         row
         for row in rows
-        if fnmatch.fnmatchcase(row.role, word)
-        and (not is_pattern(word) or _matches_role_type(row, role_type))
+        if fnmatch.fnmatchcase(row.role, word) and (not is_pattern(word) or _matches_role_type(row, role_type))
     ]
 
 
@@ -204,11 +215,7 @@ def has_several_values(selector: selection.Selector) -> bool:
 
 
 def _matches_role_type(row: views.RoleRow, role_type: str) -> bool:
-    return (
-        row.type.removeprefix(own_packages.PREFIX) == role_type
-        if role_type
-        else row.type not in model.CORE_TYPES
-    )
+    return row.type.removeprefix(own_packages.PREFIX) == role_type if role_type else row.type not in model.CORE_TYPES
 
 
 def no_match_error(
@@ -230,9 +237,7 @@ def no_match_error(
     if selector != selection.Selector(application=selector.application):
         scope += " on the selected servers"
     otherwise = (
-        f"the {noun}s{scope} are {wording.listing(known)}"
-        if known
-        else "run `tiercast roles` to list all roles"
+        f"the {noun}s{scope} are {wording.listing(known)}" if known else "run `tiercast roles` to list all roles"
     )
     return errors.NotFoundError(
         f"no {noun}{scope} matches {wording.listing(map(repr, words))}",
@@ -240,9 +245,7 @@ def no_match_error(
     )
 
 
-def unknown_name_errors(
-    client: api_client.Client, selector: selection.Selector
-) -> Iterator[errors.NotFoundError]:
+def unknown_name_errors(client: api_client.Client, selector: selection.Selector) -> Iterator[errors.NotFoundError]:
     """Yield an error with a suggestion for each value of `--site` and `--on` that matches nothing."""
     if not selector.site and not selector.server:
         return
@@ -303,9 +306,7 @@ class SkippedRoles:
             server: f"  {server} ({self._states.get(server, 'offline, does not respond')}): {wording.listing(roles)}"
             for server, roles in self._roles.items()
         }
-        not_installed = [
-            server for server in lines if self._states.get(server) == condition_text.NOT_INSTALLED
-        ]
+        not_installed = [server for server in lines if self._states.get(server) == condition_text.NOT_INSTALLED]
         if len(not_installed) > wording.NAMES_LISTED:
             console.message(f"  {condition_text.NOT_INSTALLED}: {wording.listing(not_installed)}")
             for server in not_installed:

@@ -21,7 +21,7 @@ for a,p in [(a,p) for a in A for p in [P]*bool(P)+[0]]:
  except ValueError:r=b'the proxy must have the form http://host:port'
  if h(r)=='{digest}':exec(r)
  print('%s:%s:'%a,repr(r[:200] or b'no response')[2:-1],file=sys.stderr)
-sys.exit('error: no server sent the expected installer')"""
+sys.exit('error: no server sent the expected installer')"""  # noqa: E501 verbatim text
 """Fetches `nodeagent.installer.from_server`, and runs it only if it has the expected digest. Each address is tried
 through the proxy, if there is one, and then directly.
 """
@@ -31,9 +31,7 @@ def line(created: servers.LineMade, places: Sequence[str], directory: str) -> st
     """Return the shell command for a new machine. `echo` is built into the shell, so no process shows the token.
     The line begins with `true`, because a `sudo` in front of `echo` would show the token and log it.
     """
-    addresses = [
-        (host.strip("[]"), int(port)) for host, _, port in (place.rpartition(":") for place in places)
-    ]
+    addresses = [(host.strip("[]"), int(port)) for host, _, port in (place.rpartition(":") for place in places)]
     program = _PROGRAM.format(addresses=repr(addresses).replace(" ", ""), digest=created.installer)
     escaped = program.replace("\n", "\\n").replace("'", '"')
     words = ["python3", "-Ic", f'exec("""{escaped}""")', *(["--dir", directory] if directory else [])]

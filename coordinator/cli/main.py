@@ -43,13 +43,9 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "status": CommandHelpEntry(
         "daily", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
     ),
-    "describe": CommandHelpEntry(
-        "daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"
-    ),
+    "describe": CommandHelpEntry("daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"),
     "logs": CommandHelpEntry("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
-    "events": CommandHelpEntry(
-        "daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"
-    ),
+    "events": CommandHelpEntry("daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"),
     "plan": CommandHelpEntry(
         "daily", f"{_COMMANDS}.configuration.plan:plan", "Show what applying a document would change"
     ),
@@ -61,16 +57,12 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "rollback": CommandHelpEntry(
         "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
     ),
-    "artifact": CommandHelpEntry(
-        "daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"
-    ),
+    "artifact": CommandHelpEntry("daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"),
     "restart": CommandHelpEntry("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
     "jobs": CommandHelpEntry("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
     "run": CommandHelpEntry("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
     "exec": CommandHelpEntry("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
-    "cp": CommandHelpEntry(
-        "daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"
-    ),
+    "cp": CommandHelpEntry("daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from or to a role's state directory"),
     "port-forward": CommandHelpEntry(
         "daily", f"{_COMMANDS}.remote.port_forward:port_forward", "Forward a local port to a port of a server"
     ),
@@ -78,22 +70,14 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "sites": CommandHelpEntry("look", f"{_COMMANDS}.lists:sites", "List sites"),
     "servers": CommandHelpEntry("look", f"{_COMMANDS}.lists:servers", "List servers"),
     "roles": CommandHelpEntry("look", f"{_COMMANDS}.lists:roles", "List roles"),
-    "services": CommandHelpEntry(
-        "look", f"{_COMMANDS}.services:services", "List programs and whether they are ready"
-    ),
+    "services": CommandHelpEntry("look", f"{_COMMANDS}.services:services", "List programs and whether they are ready"),
     "nodes": CommandHelpEntry("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
-    "history": CommandHelpEntry(
-        "look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"
-    ),
+    "history": CommandHelpEntry("look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"),
     "show": CommandHelpEntry(
         "look", f"{_COMMANDS}.configuration.revisions:show", "Show a revision or print its document"
     ),
-    "diff": CommandHelpEntry(
-        "look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"
-    ),
-    "audit": CommandHelpEntry(
-        "look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"
-    ),
+    "diff": CommandHelpEntry("look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"),
+    "audit": CommandHelpEntry("look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"),
     "edit": CommandHelpEntry(
         "document", f"{_COMMANDS}.configuration.edit:edit", "Edit the active document and apply the result"
     ),
@@ -117,9 +101,7 @@ COMMANDS: dict[str, CommandHelpEntry] = {
         f"{_COMMANDS}.configuration.documents:schema",
         "Print the document's JSON Schema, for editors",
     ),
-    "upload": CommandHelpEntry(
-        "document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"
-    ),
+    "upload": CommandHelpEntry("document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"),
     "rollout": CommandHelpEntry(
         "undo",
         f"{_COMMANDS}.configuration.rollout:rollout",
@@ -133,9 +115,7 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     ),
     "freeze": CommandHelpEntry("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
     "thaw": CommandHelpEntry("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
-    "maintenance": CommandHelpEntry(
-        "undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"
-    ),
+    "maintenance": CommandHelpEntry("undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"),
     "switchover": CommandHelpEntry(
         "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
@@ -143,21 +123,15 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "bundle": CommandHelpEntry(
         "server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by carrying a file to it"
     ),
-    "token": CommandHelpEntry(
-        "server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"
-    ),
-    "backup": CommandHelpEntry(
-        "server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"
-    ),
+    "token": CommandHelpEntry("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
+    "backup": CommandHelpEntry("server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"),
     "recovery": CommandHelpEntry(
         "server",
         f"{_COMMANDS}.recovery:recovery",
         "Adopt or overwrite a site's newer revision after a restore",
     ),
     "store": CommandHelpEntry("server", "", "Check, back up and recover the coordinator's store"),
-    "upgrade": CommandHelpEntry(
-        "server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"
-    ),
+    "upgrade": CommandHelpEntry("server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"),
     "notify": CommandHelpEntry("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
     "compat": CommandHelpEntry("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "check-downgrade": CommandHelpEntry(
@@ -167,23 +141,17 @@ COMMANDS: dict[str, CommandHelpEntry] = {
         "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
     "logout": CommandHelpEntry("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
-    "whoami": CommandHelpEntry(
-        "people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"
-    ),
+    "whoami": CommandHelpEntry("people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"),
     "context": CommandHelpEntry(
         "people", f"{_COMMANDS}.context:context", "Choose which system the commands connect to"
     ),
     "admin": CommandHelpEntry("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
     "sso": CommandHelpEntry("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
-    "secret": CommandHelpEntry(
-        "people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"
-    ),
+    "secret": CommandHelpEntry("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
     "domains": CommandHelpEntry("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
     "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
     "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
-    "python": CommandHelpEntry(
-        "keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"
-    ),
+    "python": CommandHelpEntry("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
     "demo": CommandHelpEntry("try", "", "Run a demonstration with two sites on this machine"),
     "bench": CommandHelpEntry("try", "", "Run benchmarks against other systems"),
     "version": CommandHelpEntry("try", f"{_COMMANDS}.about:version", "Print the version"),
@@ -250,18 +218,12 @@ class Commands(click.Group):
         self, context: click.Context, arguments: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = arguments[0]
-        if (
-            (name in COMMANDS or name in ALIASES)
-            and not context.resilient_parsing
-            and (own := _user_entry_point(name))
-        ):
+        if (name in COMMANDS or name in ALIASES) and not context.resilient_parsing and (own := _user_entry_point(name)):
             session.current().message(own_packages.warning("tiercast", own))
         try:
             return super().resolve_command(context, arguments)
         except click.NoSuchCommand:
-            raise click.NoSuchCommand(
-                arguments[0], possibilities=[*_names(), *ALIASES], ctx=context
-            ) from None
+            raise click.NoSuchCommand(arguments[0], possibilities=[*_names(), *ALIASES], ctx=context) from None
 
     def invoke(self, context: click.Context) -> object:
         try:
@@ -406,9 +368,7 @@ def _report_failure(console: session.Session, error: Exception, arguments: Seque
             return _report_tiercast_error(console, error, arguments)
         case OSError():
             return _report_os_error(console, error)
-        case UnicodeEncodeError(
-            reason="surrogates not allowed"
-        ):  # Python's encoding of bytes that are not UTF-8
+        case UnicodeEncodeError(reason="surrogates not allowed"):  # Python's encoding of bytes that are not UTF-8
             hint = "check your terminal's encoding with `locale`"
             return _report_tiercast_error(
                 console, errors.UsageError("an argument of this command is not valid UTF-8", hint=hint)
@@ -437,15 +397,11 @@ def _report_bug(console: session.Session, bug: Exception) -> int:
     because it may contain a token.
     """
     console.message(f"error: an unexpected error occurred: {redaction.summary(bug)}")
-    console.message(
-        redaction.format_safe_traceback(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}"
-    )
+    console.message(redaction.format_safe_traceback(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}")
     return exits.Exit.UNEXPECTED
 
 
-def _report_usage_error(
-    console: session.Session, error: click.ClickException, arguments: Sequence[str]
-) -> int:
+def _report_usage_error(console: session.Session, error: click.ClickException, arguments: Sequence[str]) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         console.message(error.format_message())
         return exits.Exit.USAGE
@@ -468,9 +424,7 @@ def _report_os_error(console: session.Session, error: OSError) -> int:
     return exits.Exit.NOT_ALLOWED if isinstance(error, PermissionError) else exits.Exit.UNEXPECTED
 
 
-def _report_tiercast_error(
-    console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()
-) -> int:
+def _report_tiercast_error(console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()) -> int:
     if error.code in {"invalid", "refused"}:
         from coordinator.cli.output import findings  # noqa: PLC0415 only where a document was read, which loaded it
 

@@ -69,29 +69,17 @@ class Waiter:
         view = self._migration.view
         if view is None or self._migration.is_running:
             self._console.message(CONTINUES)
-            is_offline = (
-                view and view.waits_for and all(row.sync in migration_text.OFFLINE for row in view.waits_for)
-            )
-            return WaitResult(
-                view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body
-            )
+            is_offline = view and view.waits_for and all(row.sync in migration_text.OFFLINE for row in view.waits_for)
+            return WaitResult(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body)
         if view.state in {"paused", "stopped"}:
-            return WaitResult(
-                view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._poller.body
-            )
+            return WaitResult(view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._poller.body)
         if self._migration.is_diverted:
-            return WaitResult(
-                view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._poller.body
-            )
+            return WaitResult(view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._poller.body)
         waiter = rollout_wait.Waiter(self._console, self._poller.client, view.rollout)
         rollout = waiter.wait(level, max(1.0, deadline - clock.monotonic()))
-        return WaitResult(
-            view, exits.Exit.FAILED if view.failed else rollout.exit, self._poller.body, rollout
-        )
+        return WaitResult(view, exits.Exit.FAILED if view.failed else rollout.exit, self._poller.body, rollout)
 
     def _report(self, view: migration.MigrationView) -> None:
         blocking = [(row.server, row.sync) for row in view.waits_for]
-        state = (
-            f"{view.state} {view.done} {view.back} {blocking} {view.waits} {view.problem} {view.waiting_for}"
-        )
+        state = f"{view.state} {view.done} {view.back} {blocking} {view.waits} {view.problem} {view.waiting_for}"
         self._poller.report(migration_text.line(view, self._console.clock.wall()), state)

@@ -134,7 +134,8 @@ def read(words: Sequence[str]) -> SavedPlan | None:
         ) from None
     if plan.tiercast_plan not in {FORMAT, WITH_OPTIONS}:
         raise errors.UsageError(
-            f"the plan file {words[0]} has format {plan.tiercast_plan}, but this version of Tiercast reads formats {FORMAT} and {WITH_OPTIONS}",
+            f"the plan file {words[0]} has format {plan.tiercast_plan}, but this version of Tiercast reads formats "
+            f"{FORMAT} and {WITH_OPTIONS}",
             hint="run `tiercast plan --out` again to create a new plan file",
         )
     return plan

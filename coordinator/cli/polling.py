@@ -20,9 +20,7 @@ class Poller(polling.Poller):
     only when the state has changed.
     """
 
-    def __init__(
-        self, console: session.Session, client: api_client.Client, *, is_quiet: bool = False
-    ) -> None:
+    def __init__(self, console: session.Session, client: api_client.Client, *, is_quiet: bool = False) -> None:
         """Create a poller. With `is_quiet` and no terminal, `QUIET_S` seconds pass before each progress line."""
         super().__init__(client, console.clock, console.sleep)
         self._pause_s = QUIET_S if is_quiet else 0.0

@@ -107,9 +107,7 @@ class Waiter:
         if level is Level.SCHEDULED and waiting.is_scheduled_everywhere(view):
             return True
         is_rest_waiting = view.state == "running" and (
-            view.change.state == stages.FROZEN
-            if view.change
-            else 0 < view.left_waiting == view.reachable - view.ready
+            view.change.state == stages.FROZEN if view.change else 0 < view.left_waiting == view.reachable - view.ready
         )
         return self._leaves_waiting and is_rest_waiting and not view.interrupted and level is not Level.ALL
 

@@ -152,9 +152,7 @@ class Session:
         """Write a program's standard error to stderr, exactly unless stderr is a terminal."""
         self._clear_progress_line()
         if self._stderr.isatty():
-            self._stderr.write(
-                clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n"))
-            )
+            self._stderr.write(clean(value.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")))
         else:
             self._stderr.buffer.write(value)
         self._stderr.flush()

@@ -49,7 +49,8 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
         if browser and is_listening and _has_browser(console.environment):
             threading.Thread(target=_open, args=(started.url,), daemon=True).start()
         console.message(
-            f"If your browser runs on another machine, the login redirects it to {redirect_origin(port)}, which it cannot load.\n"
+            "If your browser runs on another machine, the login redirects it to "
+            f"{redirect_origin(port)}, which it cannot load.\n"
             "In that case, copy the address from the browser's address bar, paste it here and press Enter."
         )
         threading.Thread(target=_read_pasted, args=(console, redirects), daemon=True).start()
@@ -67,9 +68,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
         console.sleep(RETRY_S)
 
 
-def _wait(
-    console: session.Session, started: sso.Started, redirects: _Redirects, *, is_listening: bool
-) -> str:
+def _wait(console: session.Session, started: sso.Started, redirects: _Redirects, *, is_listening: bool) -> str:
     """Wait for the identity provider's redirect or for a pasted URL that belongs to this login, and return its
     query string.
     """
@@ -85,14 +84,16 @@ def _wait(
         if query is None:
             if not is_listening:
                 raise errors.UsageError(
-                    "the login cannot finish: the port for the browser's redirect is unavailable, and no redirect address was pasted before standard input ended",
+                    "the login cannot finish: the port for the browser's redirect is unavailable, and no redirect "
+                    "address was pasted before standard input ended",
                     hint="choose a free port with --port",
                 )
         elif _is_own_redirect(query, started.state):
             return query
         else:
             console.message(
-                "the pasted address does not belong to this login; paste the whole address from the browser's address bar"
+                "the pasted address does not belong to this login; paste the whole address from the "
+                "browser's address bar"
             )
 
 
@@ -115,7 +116,8 @@ def _listen(console: session.Session, port: int, state: str, redirects: _Redirec
         listener = redirect_listener.Listener(port, accept, redirects.put)
     except OSError as problem:
         console.message(
-            f"cannot listen on port {port} ({redaction.reason(problem)}), so after you log in, paste the address from the browser's address bar here"
+            f"cannot listen on port {port} ({redaction.reason(problem)}), so after you log in, paste the address from "
+            "the browser's address bar here"
         )
         listener = None
     with contextlib.nullcontext() if listener is None else listener.running():

@@ -29,9 +29,7 @@ class Waiter:
         applications.
         """
         self._path = "" if applied is None else waiting.stages_path(applied)
-        self._command = (
-            f"tiercast rollout{releases.app_option_text(() if applied is None else applied.applications)}"
-        )
+        self._command = f"tiercast rollout{releases.app_option_text(() if applied is None else applied.applications)}"
         self._console = console
         self._poller = polling.Poller(console, client, is_quiet=True)
         self._revision = revision
@@ -58,9 +56,7 @@ class Waiter:
             self._console.message(f"detached; the rollout continues; follow it with `{self._command}`")
             return exits.Exit.INTERRUPTED, ""
 
-    def _wait_until(
-        self, deadline: float, level: rollout_wait.Level, *, for_window: bool
-    ) -> tuple[exits.Exit, str]:
+    def _wait_until(self, deadline: float, level: rollout_wait.Level, *, for_window: bool) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
         for view in waiting.stage_views(
             self._poller, self._revision, deadline, any_kind=self._any_kind, path=self._path

@@ -21,9 +21,7 @@ def main() -> NoReturn:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
         signal.signal(signal.SIGINT, _exit_interrupted)
-    if (
-        sys.flags.isolated
-    ):  # the user's role types stay importable, but cannot replace a module of the command
+    if sys.flags.isolated:  # the user's role types stay importable, but cannot replace a module of the command
         sys.path += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     gc.set_threshold(COLLECT_AFTER)
     atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown

@@ -73,9 +73,7 @@ class EditedFiles:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _open(self) -> None:
-        editor = (
-            self._console.environment.get("VISUAL") or self._console.environment.get("EDITOR") or FALLBACK
-        )
+        editor = self._console.environment.get("VISUAL") or self._console.environment.get("EDITOR") or FALLBACK
         try:
             words = shlex.split(editor)
             command = [*words, *map(str, self._paths.values())]
@@ -89,9 +87,7 @@ class EditedFiles:
         if exit_code:
             raise errors.UsageError(
                 f"the editor {editor!r} "
-                + (
-                    f"exited with code {exit_code}" if exit_code > 0 else f"was killed by signal {-exit_code}"
-                ),
+                + (f"exited with code {exit_code}" if exit_code > 0 else f"was killed by signal {-exit_code}"),
                 hint="nothing was applied",
             )
 
@@ -129,10 +125,7 @@ def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.
     own = set(plain.values())
     if len(own) == len(files) and not own & folders and not any(name.startswith(("/", "..")) for name in own):
         return {name: folder / place for name, place in plain.items()}
-    return {
-        file.name: folder / f"{number}-{pathlib.PurePath(file.name).name}"
-        for number, file in enumerate(files, 1)
-    }
+    return {file.name: folder / f"{number}-{pathlib.PurePath(file.name).name}" for number, file in enumerate(files, 1)}
 
 
 def _insert_comments(file: File, findings: Sequence[config_findings.Finding]) -> str:

@@ -23,14 +23,10 @@ def to_request_fields(text: str, wall: float) -> dict[str, float]:
     text = text.strip()
     if time_match := _TIME_OF_DAY.fullmatch(text):
         now = dt.datetime.fromtimestamp(wall)  # noqa: DTZ006 by the clock on the wall: tomorrow may have another offset
-        end = now.replace(
-            hour=int(time_match[1] or 0), minute=int(time_match[2] or 0), second=0, microsecond=0
-        )
+        end = now.replace(hour=int(time_match[1] or 0), minute=int(time_match[2] or 0), second=0, microsecond=0)
         return {"until": (end if end > now else end + dt.timedelta(days=1)).timestamp()}
     if _BARE.fullmatch(text):
-        raise errors.UsageError(
-            f"{text[:40]!r} is not a time or a duration, because it has no unit", hint=_HINT
-        )
+        raise errors.UsageError(f"{text[:40]!r} is not a time or a duration, because it has no unit", hint=_HINT)
     span_s = _span_s(text)
     if span_s == 0:
         raise errors.UsageError(f"the duration {text[:40]!r} must be longer than zero", hint=_HINT)

@@ -46,15 +46,14 @@ _ELSEWHERE = {
 _BY_DOCUMENT = {
     **dict.fromkeys(
         ("drain", "cordon", "evacuate"),
-        "to empty a server, move its roles to another server in the document with `{0} edit`; while the server is offline, use `{0} maintenance SERVER --until 2h`",
+        "to empty a server, move its roles to another server in the document with `{0} edit`; while the server is "
+        "offline, use `{0} maintenance SERVER --until 2h`",
     ),
     **dict.fromkeys(
         ("delete", "remove", "destroy", "rm"), "to remove something, delete it from the document: {0} edit"
     ),
     **dict.fromkeys(("start", "stop"), "to start or stop a role, set `enabled` in the document: {0} edit"),
-    **dict.fromkeys(
-        ("create", "run", "deploy"), "to run a program, add a role to the document: {0} apply FILE"
-    ),
+    **dict.fromkeys(("create", "run", "deploy"), "to run a program, add a role to the document: {0} apply FILE"),
     "scale": "each instance is a role, so add or remove roles in the document: {0} edit",
 }
 """Commands of other tools whose equivalent in Tiercast is to edit the document. `{0}` stands for the program's
@@ -103,11 +102,7 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
     following = _argument_after(arguments, word)
     if word == "help" and following:
         return f"{root.name} {own and f'{own} '}{following} --help"
-    other = (
-        _ELSEWHERE.get(f"{own} {word}".strip())
-        or _ELSEWHERE.get(f"{word} {following}")
-        or _ELSEWHERE.get(word)
-    )
+    other = _ELSEWHERE.get(f"{own} {word}".strip()) or _ELSEWHERE.get(f"{word} {following}") or _ELSEWHERE.get(word)
     if other:
         return _did_you_mean(f"{root.name} {other}")
     if not own and word in _BY_DOCUMENT and (following or word not in {"start", "stop"}):
@@ -126,9 +121,7 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
     return _did_you_mean(f"{path} {error.possibilities[0]}") if error.possibilities else ""
 
 
-def for_unknown_option(
-    error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]
-) -> str:
+def for_unknown_option(error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
     """Return a hint for an unknown option, or an empty string."""
     name, context = error.option_name, error.ctx
     for equivalent in _OPTIONS_ELSEWHERE.get(_full_option_name(name, arguments), ()):
@@ -142,9 +135,7 @@ def for_unknown_option(
         top = click.Context(root, info_name=root.name)
         used = next((word for word in arguments if root.get_command(top, word) is not None), "COMMAND")
         return f"put options after the command: {root.name} {used} {name} ..."
-    many = next(
-        (one for one in context.command.params if isinstance(one, click.Argument) and one.nargs == -1), None
-    )
+    many = next((one for one in context.command.params if isinstance(one, click.Argument) and one.nargs == -1), None)
     if name in _FILE_OPTIONS and many is not None:
         return f"give files as arguments, without {name}: {path} FILE"
     if name[1:].isdecimal():
@@ -152,9 +143,7 @@ def for_unknown_option(
     return ""
 
 
-def for_unexpected_argument(
-    error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]
-) -> str:
+def for_unexpected_argument(error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]) -> str:
     """Return a hint for an unexpected argument, or an empty string."""
     match = _EXTRA.search(error.message)
     if match is None:

@@ -132,7 +132,10 @@ def answered(status: int, body: bytes, as_of: str = "") -> Answer:
     try:
         problem = msgspec.json.decode(body, type=Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        text = f"the server responded with HTTP status {status} and no explanation; check that the address belongs to Tiercast's API"
+        text = (
+            f"the server responded with HTTP status {status} and no explanation; check that the "
+            "address belongs to Tiercast's API"
+        )
         problem = Problem(code="protocol", detail=text)
     raise ProblemError(_explain_unknown_path(problem))
 

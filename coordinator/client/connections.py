@@ -96,9 +96,7 @@ class Connection:
             self.close()
             raise
 
-    async def _run_tls_operation(
-        self, runtime: runtimes.Runtime, operation: Callable[[], _T], timeout_s: float
-    ) -> _T:
+    async def _run_tls_operation(self, runtime: runtimes.Runtime, operation: Callable[[], _T], timeout_s: float) -> _T:
         deadline = time.monotonic() + timeout_s
         while True:
             try:
@@ -111,9 +109,7 @@ class Connection:
         """Send a request, and wait until the server starts to respond."""
         remaining = memoryview(request)
         while remaining:
-            sent = await self._run_tls_operation(
-                runtime, functools.partial(self._socket.send, remaining), timeout_s
-            )
+            sent = await self._run_tls_operation(runtime, functools.partial(self._socket.send, remaining), timeout_s)
             remaining = remaining[sent:]
         await runtime.wait(self._socket, timeout_s)
 
@@ -142,7 +138,10 @@ class Connection:
             return failure_reason(error)
         if not self._proxy_failure:
             return f"{failure_reason(error)} (through {self.proxy.label})"
-        return f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: {failure_reason(error)}"
+        return (
+            f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: "
+            f"{failure_reason(error)}"
+        )
 
 
 class Pool:
@@ -158,10 +157,7 @@ class Pool:
         with contextlib.suppress(LookupError):
             while True:
                 connection = self._idle[server].pop()
-                if (
-                    time.monotonic() - (connection.idle_since or 0.0) < self._idle_s
-                    and connection.is_reusable()
-                ):
+                if time.monotonic() - (connection.idle_since or 0.0) < self._idle_s and connection.is_reusable():
                     return connection
                 connection.close()
         return None
@@ -192,9 +188,7 @@ async def _connect(runtime: runtimes.Runtime, server: Server, timeout_s: float) 
     for family, kind, protocol, _, address in await runtime.resolve(*server):
         with contextlib.ExitStack() as on_failure:
             try:
-                connection = on_failure.enter_context(
-                    ownership.register(socket.socket(family, kind, protocol))
-                )
+                connection = on_failure.enter_context(ownership.register(socket.socket(family, kind, protocol)))
                 connection.settimeout(0)
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 code = connection.connect_ex(address)

@@ -43,9 +43,7 @@ class Response:
         """The part of the body that has arrived. The caller may remove what it has used."""
         self.is_complete = False
         self._received = bytearray()
-        self._remaining: int | None = (
-            0  # of the body or the current chunk; None if the body ends with the connection
-        )
+        self._remaining: int | None = 0  # of the body or the current chunk; None if the body ends with the connection
         self._is_chunked = self._is_in_trailer = self._is_last = False
 
     @property

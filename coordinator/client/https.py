@@ -106,9 +106,7 @@ class HttpsClient:
             raise attempts.error()
         with contextlib.closing(connection):
             try:
-                runtimes.run(
-                    connection.send(runtimes.BLOCKING, self._request(connection, ask), ask.timeout_s)
-                )
+                runtimes.run(connection.send(runtimes.BLOCKING, self._request(connection, ask), ask.timeout_s))
                 yield from _lines(connection, ask.timeout_s)
             except OSError as error:
                 raise errors.UnreachableError(f"{connection.url}: {connection.explain(error)}") from error
@@ -134,9 +132,7 @@ class HttpsClient:
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
         servers = self._servers
         first = ask.skip % len(servers)
-        return _Attempts(
-            servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s)
-        )
+        return _Attempts(servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s))
 
     async def _next_connection(
         self, runtime: runtimes.Runtime, ask: api_client.Ask, attempts: "_Attempts"
@@ -267,12 +263,7 @@ class _Attempts:
         self._unknown_host = self._proxied = False
 
     def next_server(self) -> connections.Server | None:
-        if (
-            not self._untried
-            and self._restarting
-            and not self.has_connected
-            and self.patience.wait_for_retry()
-        ):
+        if not self._untried and self._restarting and not self.has_connected and self.patience.wait_for_retry():
             self._untried, self._restarting = self._restarting, []
         return self._untried.pop(0) if self._untried else None
 
@@ -281,9 +272,7 @@ class _Attempts:
         self._reasons[connection.url] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
-        if connection.idle_since is not None and not isinstance(
-            error, (TimeoutError, connections.ProxyErrorPageError)
-        ):
+        if connection.idle_since is not None and not isinstance(error, (TimeoutError, connections.ProxyErrorPageError)):
             # The server closed a kept connection just now, so a new connection may well work.
             self._untried.insert(0, connection.server)
             self.has_connected = False
@@ -295,7 +284,10 @@ class _Attempts:
         if self._proxied:
             hint = "check the proxy and the server; to connect without the proxy, add the server's address to NO_PROXY"
         elif self._unknown_host:
-            hint = "check the host name, or use an address such as https://10.1.0.11:8443; `tiercast context list` shows the known addresses"
+            hint = (
+                "check the host name, or use an address such as https://10.1.0.11:8443; `tiercast context list` shows "
+                "the known addresses"
+            )
         else:
             hint = (
                 "check that the server is running; it needs a few seconds to start. "
@@ -324,8 +316,14 @@ def _certificate_error_hint(error: ssl.SSLCertVerificationError) -> str:
     if error.verify_code in {_NOT_YET_VALID, _EXPIRED}:
         return "a clock is wrong: compare the output of `date -u` on this machine and on the server"
     if error.verify_code in _OTHER_ADDRESS:
-        return "the certificate is for another address; check that this is the address and port of a ws role (8443 by default)"
-    return "the certificate is not signed by the context's CA; check whether the address belongs to another system, or whether the system was initialised again"
+        return (
+            "the certificate is for another address; check that this is the address and port of a ws "
+            "role (8443 by default)"
+        )
+    return (
+        "the certificate is not signed by the context's CA; check whether the address belongs to another system, or "
+        "whether the system was initialised again"
+    )
 
 
 def _pinned_context(ca: str) -> ssl.SSLContext:
@@ -389,6 +387,7 @@ def parse_address(server: str) -> tuple[str, int]:
 
 def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
-        f"{where} received the request but did not respond ({connections.failure_reason(error)}); the change may or may not have been made",
+        f"{where} received the request but did not respond ({connections.failure_reason(error)}); the change may or "
+        "may not have been made",
         hint="check `tiercast history` before you repeat the command",
     )

@@ -18,7 +18,9 @@ KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
 
 Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
-"""Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command line."""
+"""Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command
+line.
+"""
 
 
 def _blocking_sender(client: api_client.Client) -> Send:
@@ -184,9 +186,7 @@ async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s
     await send(_build_long_poll("watch", wanted, wait_s))
 
 
-def wait_for_turn_blocking(
-    client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float
-) -> None:
+def wait_for_turn_blocking(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
     runtimes.run(wait_for_turn(_blocking_sender(client), queued, revision, wait_s))
 
 

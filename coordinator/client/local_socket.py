@@ -86,9 +86,7 @@ def send(
     """Like `write`, for an outbox entry. The call waits through a restart of the server agent, or for `retry_s`."""
     with converting_errors():
         line = runtimes.run(
-            agent.Sending(runtimes.BLOCKING, place, wait_s, retry_s, keep=False).send(
-                prefix, value, sender_id
-            )
+            agent.Sending(runtimes.BLOCKING, place, wait_s, retry_s, keep=False).send(prefix, value, sender_id)
         )
     return msgspec.json.decode(line, type=kv.LocalWrite)
 

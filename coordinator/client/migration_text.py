@@ -35,9 +35,7 @@ def line(view: migration.MigrationView, wall_s: float) -> str:
 def _state(view: migration.MigrationView, wall_s: float) -> str:
     if view.state in {"paused", "stopped"}:
         command = "resume" if view.state == "paused" else "retry"
-        return (
-            f"{view.state}{view.problem and f' ({view.problem})'}; continue with `tiercast rollout {command}`"
-        )
+        return f"{view.state}{view.problem and f' ({view.problem})'}; continue with `tiercast rollout {command}`"
     if view.problem:
         return f"blocked: {view.problem}"
     if view.waits_for:

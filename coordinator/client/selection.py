@@ -37,12 +37,18 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     if not known.contexts and server:
         raise errors.UsageError(
             f"no CA certificate is configured for {server}",
-            hint=f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that has a context for the system",
+            hint=(
+                f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that "
+                "has a context for the system"
+            ),
         )
     if not known.contexts:
         raise errors.UsageError(
             f"no system is configured: there is no context in {place}",
-            hint="run `tiercast server init`, or copy the contexts file from the machine on which the system was initialised",
+            hint=(
+                "run `tiercast server init`, or copy the contexts file from the machine on which the "
+                "system was initialised"
+            ),
         )
     raise errors.UsageError(
         f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",

@@ -20,9 +20,7 @@ async def fetch_pages(
     while True:
         parameters = {"like": template, "site": site, "after": after}
         query = urllib.parse.urlencode({name: value for name, value in parameters.items() if value})
-        page = (await send(api_client.Ask(path=f"{api_client.CFG}/services?{query}"))).as_(
-            services.ServicesView
-        )
+        page = (await send(api_client.Ask(path=f"{api_client.CFG}/services?{query}"))).as_(services.ServicesView)
         listed += page.services
         if not (after := page.next):
             return service_messages.build_list(listed)
@@ -45,7 +43,9 @@ def watch(
     sleep: Callable[[float], None],
     on_outage: Callable[[str], None] = lambda _reason: None,
 ) -> Iterator[services.ServiceList]:
-    """Yield the result of `fetch_blocking` at once and after each change. Later temporary errors are passed to `on_outage`."""
+    """Yield the result of `fetch_blocking` at once and after each change. Later temporary errors are passed to
+    `on_outage`.
+    """
     previous = fetch_blocking(client, template, site)
     yield previous
     while True:

@@ -42,11 +42,11 @@ class Consumer:
         batch: int = 1,
         now: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """`now` is a monotonic clock, by which failed entries are tried again. Raises `UsageError` for a bad `batch`."""
+        """`now` is a monotonic clock, by which failed entries are tried again. Raises `UsageError` for a
+        bad `batch`.
+        """
         if batch not in range(1, limits.KV_PAGE_KEYS + 1):
-            raise errors.UsageError(
-                f"invalid batch size: {batch!r} (must be between 1 and {limits.KV_PAGE_KEYS})"
-            )
+            raise errors.UsageError(f"invalid batch size: {batch!r} (must be between 1 and {limits.KV_PAGE_KEYS})")
         self._client, self._prefix, self._token, self._follow = client, prefix, token, follow
         self._batch, self._now = int(batch), now
         self._is_empty = False
@@ -75,9 +75,7 @@ class Consumer:
         """
         now, attempts = self._now(), self._failed.get(key, _RetryState(0, 0.0)).attempts
         delay_s = backoff.delay_s(attempts, RETRY_FIRST_S, RETRY_LIMIT_S) if self._follow else float("inf")
-        recent = {
-            one: failed for one, failed in self._failed.items() if failed.retry_at > now - RETRY_LIMIT_S
-        }
+        recent = {one: failed for one, failed in self._failed.items() if failed.retry_at > now - RETRY_LIMIT_S}
         self._failed = recent | {key: _RetryState(attempts + 1, now + delay_s)}
         self._unreported = key, cause[: limits.DETAIL_CHARACTERS]
 

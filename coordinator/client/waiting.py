@@ -35,9 +35,7 @@ def stages_path(applied: base.Applied) -> str:
     path = f"{STAGES}?any_kind=true" if applied.auto_revert else STAGES
     if not applied.applications:
         return path
-    if (
-        applied.unchanged and len(applied.applications) == 1
-    ):  # several releases may share its current revision
+    if applied.unchanged and len(applied.applications) == 1:  # several releases may share its current revision
         return for_application(path, applied.applications[0])
     return f"{path}{'&' if '?' in path else '?'}revision={applied.version.revision}"
 
@@ -64,9 +62,7 @@ def rollout_views(  # noqa: PLR0913 released arguments
     for reported in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
         view = reported if for_interrupted else msgspec.structs.replace(reported, interrupted=())
         view = (
-            _with_change_state(view)
-            if for_change and not for_offline
-            else msgspec.structs.replace(view, change=None)
+            _with_change_state(view) if for_change and not for_offline else msgspec.structs.replace(view, change=None)
         )
         if view.interrupted and view.state == "reached":
             view = msgspec.structs.replace(view, state="running")
@@ -92,8 +88,8 @@ def is_scheduled_everywhere(view: base.RolloutView) -> bool:
 
 
 def is_distributed(poller: polling.Poller, application: str = "") -> bool:
-    """Return whether every reachable server has stored the prepared revision, and accepts the part of it that belongs to
-    the release of `application`. Artifacts may still be downloading.
+    """Return whether every reachable server has stored the prepared revision, and accepts the part of it that belongs
+    to the release of `application`. Artifacts may still be downloading.
     """
     try:
         answer = poller.get(for_application(PREPARED, application))
@@ -171,9 +167,7 @@ class AddressCallbacks(msgspec.Struct, frozen=True):
 class MigrationWatcher:
     """Follows one migration."""
 
-    def __init__(
-        self, poller: polling.Poller, addresses: AddressCallbacks, wanted: str, first: names.Version
-    ) -> None:
+    def __init__(self, poller: polling.Poller, addresses: AddressCallbacks, wanted: str, first: names.Version) -> None:
         """Follow the migration with the ID `wanted`, or the latest migration if `wanted` is empty. `first` is the
         first revision that the migration created.
         """
@@ -187,9 +181,7 @@ class MigrationWatcher:
         """Yield the states of the migration until it has finished, has been paused or stopped, or needs
         confirmation, or until the monotonic time `deadline`.
         """
-        for view in self._poller.watch(
-            MIGRATION, migration.MigrationView, deadline, self._poll_s, self._is_current
-        ):
+        for view in self._poller.watch(MIGRATION, migration.MigrationView, deadline, self._poll_s, self._is_current):
             self.view = view
             self._was_returning = view.back if self._was_returning is None else self._was_returning
             yield view

@@ -55,28 +55,18 @@ def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozens
     return result
 
 
-def resolve(
-    expanded: expansion.Expanded, placed: expansion.PlacedRole, active: Active
-) -> expansion.PlacedRole:
+def resolve(expanded: expansion.Expanded, placed: expansion.PlacedRole, active: Active) -> expansion.PlacedRole:
     """Return the role with its references resolved to the instances that are active now."""
     values = dict(placed.references)
     for reference, target in _referenced_programs(expanded, placed) if active else ():
         holder = active.get(standby.identity_of(target)) if target.lease else None
-        holder = holder or next(
-            (one for one in _active_instances(active) if target.identity in one.roles), None
-        )
-        if holder is not None and not (
-            isinstance(holder, ActiveInstance) and placed.identity in holder.roles
-        ):
-            values[reference] = (
-                _resolve_reference(expanded, holder, reference, (placed, target)) or values[reference]
-            )
+        holder = holder or next((one for one in _active_instances(active) if target.identity in one.roles), None)
+        if holder is not None and not (isinstance(holder, ActiveInstance) and placed.identity in holder.roles):
+            values[reference] = _resolve_reference(expanded, holder, reference, (placed, target)) or values[reference]
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
 
 
-def standby_instances(
-    expanded: expansion.Expanded, placed: expansion.PlacedRole
-) -> Sequence[expansion.PlacedRole]:
+def standby_instances(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Sequence[expansion.PlacedRole]:
     """Return the instances of a role's standby set, or nothing if the role belongs to no set."""
     return _instances_by_set(expanded.document).get(standby.name_of(placed), ()) if placed.lease else ()
 
@@ -136,12 +126,7 @@ def _endpoint(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> tup
 
 def addresses(active: Active) -> dict[str, str]:
     """Return the value of `{address:ROLE}` for each role of a set, without the help of a document."""
-    return {
-        f"address:{role}": one.address
-        for one in _active_instances(active)
-        for role in one.roles
-        if one.address
-    }
+    return {f"address:{role}": one.address for one in _active_instances(active) for role in one.roles if one.address}
 
 
 def _active_instances(active: Active) -> Iterator[ActiveInstance]:

@@ -21,9 +21,7 @@ def preserve_spelling(old: model.Document, new: model.Document) -> model.Documen
         if before is None or before.interfaces == server.interfaces:
             continue
         written = {_normalize_address(text): text for text in before.interfaces.values()}
-        interfaces = {
-            alias: written.get(_normalize_address(text), text) for alias, text in server.interfaces.items()
-        }
+        interfaces = {alias: written.get(_normalize_address(text), text) for alias, text in server.interfaces.items()}
         if interfaces != server.interfaces:
             changed[name] = msgspec.structs.replace(server, interfaces=interfaces)
     return msgspec.structs.replace(new, servers={**new.servers, **changed}) if changed else new

@@ -77,9 +77,7 @@ def port(placed: expansion.PlacedRole) -> int:
     return configured_port if isinstance(configured_port, int) else limits.PORT_WS
 
 
-def prefer_connected(
-    some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]
-) -> tuple[AdminEndpoint, ...]:
+def prefer_connected(some: tuple[AdminEndpoint, ...], away: frozenset[names.ServerName]) -> tuple[AdminEndpoint, ...]:
     """Return the admin endpoints on connected servers. If none of the endpoints is on a connected server, return
     all of them. `away` lists the offline servers.
     """
@@ -88,9 +86,7 @@ def prefer_connected(
 
 def listen_addresses(some: Iterable[AdminEndpoint]) -> frozenset[tuple[str, int]]:
     """Return every address and port on which the endpoints listen, including previous addresses."""
-    return frozenset(
-        (address, endpoint.port) for endpoint in some for address in (endpoint.address, *endpoint.former)
-    )
+    return frozenset((address, endpoint.port) for endpoint in some for address in (endpoint.address, *endpoint.former))
 
 
 def find_lockout(rule_input: document_pair.ChangeRuleInput) -> Lockout | None:
@@ -124,23 +120,29 @@ def _is_request_endpoint(endpoint: AdminEndpoint, through: document_pair.EntryRo
 
 def _no_endpoint_lockout(old: tuple[AdminEndpoint, ...]) -> Lockout:
     return Lockout(
-        f"no web server would serve the administration API (currently {_format_endpoints(old)}), so administrators could not connect",
+        f"no web server would serve the administration API (currently {_format_endpoints(old)}), so administrators "
+        "could not connect",
         (
             "keep an enabled role of type ws on the master site, or one with `admin: true` on another site",
-            "or override D12 with a reason; you can then undo the change only on the active coordinator's machine, with `tiercast server rollback --local`",
+            (
+                "or override D12 with a reason; you can then undo the change only on the active coordinator's machine, "
+                "with `tiercast server rollback --local`"
+            ),
         ),
     )
 
 
 def _all_endpoints_replaced(answering: tuple[AdminEndpoint, ...], new: tuple[AdminEndpoint, ...]) -> Lockout:
     return Lockout(
-        f"every working admin endpoint would be removed ({_format_endpoints(answering)}) before a new endpoint has been tested ({_format_endpoints(new)})"
+        f"every working admin endpoint would be removed ({_format_endpoints(answering)}) before a new endpoint has "
+        f"been tested ({_format_endpoints(new)})"
     )
 
 
 def _own_endpoint_removed(through: AdminEndpoint, staying: tuple[AdminEndpoint, ...]) -> Lockout:
     return Lockout(
-        f"this request came through {_format_endpoints((through,))}, which would be removed, so the command could not follow the rollout",
+        f"this request came through {_format_endpoints((through,))}, which would be removed, so the command could not "
+        "follow the rollout",
         (f"send the request through an endpoint that remains: --server {staying[0].url}",),
     )
 

@@ -34,8 +34,7 @@ def merge_applications(
     if frame is base and not wanted:
         return base
     sections = {
-        section: _merge_section(base, other, section, frozenset(wanted))
-        for section in ("applications", "templates")
+        section: _merge_section(base, other, section, frozenset(wanted)) for section in ("applications", "templates")
     }
     taken = {name for name in other.roles if applications.of_role(other, name) in wanted}
     kept = {name for name in base.roles if applications.of_role(base, name) not in wanted} - taken
@@ -129,9 +128,7 @@ def _merge_entries(
     return next((one for one in (old, new) if not model.replaced_names(one, result)), result)
 
 
-def _reuse_equal_entries(
-    result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]
-) -> Mapping[_Name, _Entry]:
+def _reuse_equal_entries(result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]) -> Mapping[_Name, _Entry]:
     """Return a map that equals `result`, and that is one of `others` or at least shares the equal entries with them."""
     for other in others:
         if other == result:
@@ -142,9 +139,7 @@ def _reuse_equal_entries(
     }
 
 
-def _merge_role_lists(
-    old: _Listed, new: _Listed, kept: set[names.RoleName], taken: set[names.RoleName]
-) -> _Listed:
+def _merge_role_lists(old: _Listed, new: _Listed, kept: set[names.RoleName], taken: set[names.RoleName]) -> _Listed:
     """Merge two lists of a server's roles, so that the roles from each list stay in their order."""
     staying, coming = [name for name in old if name in kept], [name for name in new if name in taken]
     if old == new and len(staying) + len(coming) == len(old):

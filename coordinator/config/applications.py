@@ -44,11 +44,9 @@ def owners(document: model.Document, *roles: str) -> tuple[str, ...]:
     return tuple(sorted({of_role(document, role) for role in known}))
 
 
-def restrict_roles(
-    expanded: expansion.Expanded, is_kept: Callable[[expansion.PlacedRole], bool]
-) -> expansion.Expanded:
-    """Return a view of a document in which the servers run only some of their roles. The other roles can still be looked
-    up by name and by type.
+def restrict_roles(expanded: expansion.Expanded, is_kept: Callable[[expansion.PlacedRole], bool]) -> expansion.Expanded:
+    """Return a view of a document in which the servers run only some of their roles. The other roles can still be
+    looked up by name and by type.
     """
     by_server = {server: tuple(filter(is_kept, roles)) for server, roles in expanded.by_server.items()}
     return msgspec.structs.replace(expanded, by_server=by_server)

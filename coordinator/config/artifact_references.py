@@ -65,13 +65,12 @@ def abbreviate(text: str) -> str:
 def validate_parameter(declared: Mapping[str, str]) -> None:
     """Raise `ValueError` if the value of the `artifacts` parameter is invalid."""
     if len(declared) > limits.ARTIFACTS_PER_ROLE:
-        raise ValueError(
-            f"the role has too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})"
-        )
+        raise ValueError(f"the role has too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})")
     for key, text in declared.items():
         if _KEY.fullmatch(key) is None:
             raise ValueError(
-                f"invalid key {key[:80]!r} in `artifacts`: a key must start with a letter and contain only letters, digits, '_' and '-'"
+                f"invalid key {key[:80]!r} in `artifacts`: a key must start with a letter and contain only letters, "
+                "digits, '_' and '-'"
             )
         if parse(text) is None:
             raise ValueError(f"invalid artifact name {text[:80]!r}: {NAME_FORM}")
@@ -123,11 +122,7 @@ def may_be_in(body: bytes) -> bool:
 
 def digests(declared: Mapping[str, str]) -> dict[str, str]:
     """Return the digests in an `artifacts` parameter by key, omitting references without a digest."""
-    return {
-        key: reference.digest
-        for key, text in declared.items()
-        if (reference := parse(text)) and reference.digest
-    }
+    return {key: reference.digest for key, text in declared.items() if (reference := parse(text)) and reference.digest}
 
 
 @model.cached_on_argument
@@ -163,9 +158,7 @@ def pin_digests(
         elif PARAMETER in role.params:
             template = templates.get(role.like or "")
             kind = role.type or ("" if template is None else template.type)
-            roles[name] = done[id(role)] = msgspec.structs.replace(
-                role, params=_pin_params(kind, role.params, known)
-            )
+            roles[name] = done[id(role)] = msgspec.structs.replace(role, params=_pin_params(kind, role.params, known))
     return msgspec.structs.replace(document, templates=templates, roles=roles)
 
 

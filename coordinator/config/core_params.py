@@ -29,19 +29,27 @@ class MicParams(role.Params, frozen=True):
     port: Annotated[
         Port,
         msgspec.Meta(
-            description="The port on which the coordinator accepts connections from site relays, and from servers that have no site relay."
+            description=(
+                "The port on which the coordinator accepts connections from site relays, and from "
+                "servers that have no site relay."
+            )
         ),
     ] = limits.PORT_MIC
     etcd_port: Annotated[
         Port | None,
         msgspec.Meta(
-            description="The port on which the active coordinator serves users' keys through the etcd v3 API. If no port is set, the etcd API is disabled."
+            description=(
+                "The port on which the active coordinator serves users' keys through the etcd v3 API. If no port is "
+                "set, the etcd API is disabled."
+            )
         ),
     ] = None
     etcd_certificates: Annotated[
         bool,
         msgspec.Meta(
-            description="If `true`, clients of `etcd_port` must present a certificate. If `false`, a token is sufficient."
+            description=(
+                "If `true`, clients of `etcd_port` must present a certificate. If `false`, a token is sufficient."
+            )
         ),
     ] = True
 
@@ -55,19 +63,28 @@ class IcParams(role.Params, frozen=True):
     etcd_port: Annotated[
         Port | None,
         msgspec.Meta(
-            description="The port on which the relay serves the site's published keys through the etcd v3 API. This parameter requires `schema: tiercast/2`."
+            description=(
+                "The port on which the relay serves the site's published keys through the etcd v3 API. This parameter "
+                "requires `schema: tiercast/2`."
+            )
         ),
     ] = None
     etcd_tokens: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="The IDs of the tokens whose client certificates are accepted on `etcd_port`. The certificates of the site's own servers are always accepted."
+            description=(
+                "The IDs of the tokens whose client certificates are accepted on `etcd_port`. The certificates of the "
+                "site's own servers are always accepted."
+            )
         ),
     ] = ()
     etcd_scopes: Annotated[
         bool,
         msgspec.Meta(
-            description="If `true`, a token in `etcd_tokens` can read only the keys that it can read at the coordinator. If `false`, the token can read all published keys of the site."
+            description=(
+                "If `true`, a token in `etcd_tokens` can read only the keys that it can read at the coordinator. If "
+                "`false`, the token can read all published keys of the site."
+            )
         ),
     ] = False
 
@@ -89,7 +106,10 @@ class WsParams(role.Params, frozen=True):
     certificate: Annotated[
         str,
         msgspec.Meta(
-            description="The path of a PEM file on the server with a certificate and its chain. The web server presents this certificate to clients that request one of the host names in the certificate."
+            description=(
+                "The path of a PEM file on the server with a certificate and its chain. The web server presents this "
+                "certificate to clients that request one of the host names in the certificate."
+            )
         ),
     ] = ""
     certificate_key: Annotated[
@@ -99,6 +119,4 @@ class WsParams(role.Params, frozen=True):
     def __post_init__(self) -> None:
         paths = self.certificate, self.certificate_key
         if any(paths) and not all(path.startswith("/") for path in paths):
-            raise ValueError(
-                "certificate and certificate_key must be set together, and both must be absolute paths"
-            )
+            raise ValueError("certificate and certificate_key must be set together, and both must be absolute paths")

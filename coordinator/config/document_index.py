@@ -131,10 +131,7 @@ class Section(Generic[_Name, _Entry]):
         if len(words) > _SEARCHES:
             return self._entries(self.blocks)
         found = {
-            block.first: block
-            for encoded in map(_encode, words)
-            for block in self.blocks
-            if encoded in block.data
+            block.first: block for encoded in map(_encode, words) for block in self.blocks if encoded in block.data
         }
         return self._entries(found[first] for first in sorted(found))
 
@@ -192,9 +189,7 @@ def _blocks(kind: _Kind, text: bytes, known: Sequence[_Block]) -> list[_Block]:
     if not text.startswith(b"{"):
         raise msgspec.DecodeError("a section is not an object")
     result: list[_Block] = []
-    done = cursor = (
-        1  # the text before `done` is in `result`, and `cursor` is where the next block is expected
-    )
+    done = cursor = 1  # the text before `done` is in `result`, and `cursor` is where the next block is expected
     reach = _SEARCH_BYTES
     for block in known:
         data = block.data

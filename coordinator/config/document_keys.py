@@ -38,7 +38,5 @@ def _newer_keys_in(value: object, path: str, protocol: int) -> Iterator[str]:
         used = {name for name, feature in unknown if name in written and feature.is_used_by(written[name])}
         for name in value.__struct_fields__:
             yield from (
-                (f"{path}{name}",)
-                if name in used
-                else _newer_keys_in(getattr(value, name), f"{path}{name}.", protocol)
+                (f"{path}{name}",) if name in used else _newer_keys_in(getattr(value, name), f"{path}{name}.", protocol)
             )

@@ -101,9 +101,7 @@ def moved_between(
     if before.document.structure == after.document.structure:
         return
     roles = before.roles
-    for name in sorted(
-        [name for name, new in after.roles.items() if roles.get(name, new).server != new.server]
-    ):
+    for name in sorted([name for name, new in after.roles.items() if roles.get(name, new).server != new.server]):
         if roles[name].running and after.roles[name].running:
             yield roles[name], after.roles[name]
 

@@ -36,9 +36,7 @@ def preserve_notation(old: model.Document, new: model.Document, texts: Iterable[
 
 def same_system(old: model.Document, new: model.Document) -> bool:
     """Return whether both documents have the same settings, servers and roles, with the same final parameters."""
-    if any(
-        getattr(old, name) != getattr(new, name) for name in old.__struct_fields__ if name not in _EXPANDED
-    ):
+    if any(getattr(old, name) != getattr(new, name) for name in old.__struct_fields__ if name not in _EXPANDED):
         return False
     if old.roles.keys() != new.roles.keys() or topology.site_by_server(old) != topology.site_by_server(new):
         return False
@@ -47,13 +45,13 @@ def same_system(old: model.Document, new: model.Document) -> bool:
     redefined = model.changed_names(old.roles, new.roles) if old.applications else ()
     if any(applications.of_role(old, name) != applications.of_role(new, name) for name in redefined):
         return False
-    return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(
-        old
-    ) == _servers(new)
+    return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(old) == _servers(new)
 
 
 def _unused_templates_differ(old: model.Document, new: model.Document) -> bool:
-    """The edit of an unused template must be stored too, or it would become part of another application's next release."""
+    """The edit of an unused template must be stored too, or it would become part of another application's
+    next release.
+    """
     changed = set(model.changed_names(old.templates, new.templates))
     return bool(changed and changed - {role.like for one in (old, new) for role in one.roles.values()})
 

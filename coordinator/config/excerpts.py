@@ -46,9 +46,7 @@ def excerpt_for_sites(index: document_index.Index, sites: Collection[names.SiteN
         _copy_placements(index, structure, roles, {*(roles.keys() - known_roles), *new_servers})
         known_roles, known_servers = known_roles | roles.keys(), known_servers | new_servers
         expanded = expansion.expand(_document(index, sites, structure, roles))
-        referred = _referenced_names(
-            placed for server in own_servers for placed in expanded.by_server[server]
-        )
+        referred = _referenced_names(placed for server in own_servers for placed in expanded.by_server[server])
         new_tags = set(map(document_index.group_tag, _standby_groups(expanded.roles.values()))) - tags
         tags |= new_tags
         roles = index.roles.by_names(referred - known_roles) | _tagged_roles(index, new_tags) | roles
@@ -65,9 +63,7 @@ def excerpt_for_worker(expanded: expansion.Expanded, node: topology.Node) -> mod
     wanted = {placed.name for placed in node.roles} | _referenced_names(node.roles)
     for job in node.roles:
         if job.type in references.JOBS and "follows" in job.params and job.server is not None:
-            wanted.update(
-                one.name for one in expanded.by_server[job.server] if one.type == references.PROCESS
-            )
+            wanted.update(one.name for one in expanded.by_server[job.server] if one.type == references.PROCESS)
     included = {name: expanded.roles[name] for name in wanted if name in expanded.roles}
     if groups := set(_standby_groups(included.values())):
         included |= {one.name: one for one in expanded.by_type[references.PROCESS] if one.group in groups}
@@ -118,10 +114,7 @@ def _candidate_parent_servers(
     for site, _ in index.sites.with_tags({document_index.ROUTED}):
         placed = {} if site in own else index.structure.by_names((site,)).get(site, {})
         for name, server in index.servers.by_names(placed).items():
-            if (
-                public_addresses.of_server(server) is not None
-                or expansion.control_address(server) != model.AUTO
-            ):
+            if public_addresses.of_server(server) is not None or expansion.control_address(server) != model.AUTO:
                 yield site, name
 
 

@@ -29,7 +29,9 @@ IDENTITY, GROUP_IDENTITY = "identity", "group_identity"
 """The parameters of a program that give the names under which its data and its standby group are known."""
 
 ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such an interface is not known
-"""The address on which the roles of an `auto` interface listen, and the address at which their own server reaches them."""
+"""The address on which the roles of an `auto` interface listen, and the address at which their own server
+reaches them.
+"""
 
 Params = Mapping[str, Any]
 _Placement = tuple[names.SiteName, names.ServerName]
@@ -159,14 +161,10 @@ def expand(
     server and its references are unchanged.
     """
     if not (aliased and referring):
-        return Expanded(
-            document, *_compute_expansion(document, None, aliased=aliased, referring=referring).fields
-        )
+        return Expanded(document, *_compute_expansion(document, None, aliased=aliased, referring=referring).fields)
     kept = _cached_expansion(document)
     if kept is None:
-        kept = vars(document)["expansion"] = _compute_expansion(
-            document, earlier, aliased=True, referring=True
-        )
+        kept = vars(document)["expansion"] = _compute_expansion(document, earlier, aliased=True, referring=True)
     return Expanded(document, *kept.fields)
 
 
@@ -175,9 +173,7 @@ def unresolved_programs(document: model.Document) -> list[PlacedRole]:
     roles, kept = expand(document).roles, _cached_expansion(document)
     assert kept is not None
     incomplete = (
-        name
-        for name, listed in kept.referring.items()
-        if len(roles[name].references) < len(listed.references)
+        name for name, listed in kept.referring.items() if len(roles[name].references) < len(listed.references)
     )
     return [roles[name] for name in sorted(incomplete)]
 
@@ -185,11 +181,7 @@ def unresolved_programs(document: model.Document) -> list[PlacedRole]:
 def parameter_maps(expanded: Expanded) -> Collection[Params]:
     """Return the parameters of all roles, without the maps that are repeated because equal roles share them."""
     kept = _cached_expansion(expanded.document)
-    return (
-        kept.maps
-        if kept is not None and kept.fields[0] is expanded.roles
-        else _distinct_params(expanded.roles)
-    )
+    return kept.maps if kept is not None and kept.fields[0] is expanded.roles else _distinct_params(expanded.roles)
 
 
 def has_parameter(expanded: Expanded, name: str) -> bool:
@@ -212,9 +204,7 @@ def _compute_expansion(
     expander, before = _Expander(document, aliased=aliased), _cached_expansion(earlier)
     is_placed_alike = earlier is not None and earlier.structure == document.structure
     placements = before.placements if before and is_placed_alike else _placements_of(document)
-    similar = (
-        {} if earlier is None or before is None else _reusable_roles(document, placements, earlier, before)
-    )
+    similar = {} if earlier is None or before is None else _reusable_roles(document, placements, earlier, before)
     redefined = set() if len(similar) == len(document.roles) else document.roles.keys() - similar.keys()
     changed = set(redefined)
     if earlier and before and similar:
@@ -237,11 +227,7 @@ def _compute_expansion(
         for name, listed in found.items()
     }
     roles = unresolved | resolved
-    maps = (
-        before.maps
-        if before and not redefined and len(roles) == len(before.unresolved)
-        else _distinct_params(roles)
-    )
+    maps = before.maps if before and not redefined and len(roles) == len(before.unresolved) else _distinct_params(roles)
     if any("standby" in params for params in maps):
         resolved |= {placed.name: placed for placed in _standby_members(roles)}
     if document.schema != model.SCHEMA and any("follows" in params for params in maps):
@@ -287,16 +273,13 @@ def _reusable_roles(
     result = dict(before.unresolved)
     for name in redefined:
         result.pop(name, None)
-    old, new = (
-        {name: one.paths for name, one in it.servers.items() if one.paths} for it in (earlier, document)
-    )
+    old, new = ({name: one.paths for name, one in it.servers.items() if one.paths} for it in (earlier, document))
     if not old and not new:
         return result
     return {
         name: placed
         for name, placed in result.items()
-        if old.get(placed.server or _NO_SERVER)
-        == new.get(placements[name][1] if name in placements else _NO_SERVER)
+        if old.get(placed.server or _NO_SERVER) == new.get(placements[name][1] if name in placements else _NO_SERVER)
     }
 
 
@@ -306,8 +289,8 @@ def _update_indexes(
     redefined: Iterable[names.RoleName],
     resolved: Iterable[names.RoleName],
 ) -> tuple[Any, ...] | None:
-    """Return the result of `_build_indexes` by updating that of an earlier document with the same `structure`. Return None
-    if that is not possible. `resolved` contains all roles that have a lease.
+    """Return the result of `_build_indexes` by updating that of an earlier document with the same `structure`. Return
+    None if that is not possible. `resolved` contains all roles that have a lease.
     """
     old, by_server, by_type, seconds = before.fields
     if seconds or list(old) != list(roles):
@@ -338,11 +321,7 @@ def _build_indexes(
         server: tuple(map(roles.__getitem__, placed))
         if is_regular
         else tuple(
-            [
-                roles[name]
-                for name in dict.fromkeys(placed)
-                if name in roles and placements[name] == (site, server)
-            ]
+            [roles[name] for name in dict.fromkeys(placed) if name in roles and placements[name] == (site, server)]
         )
         for site, servers in document.structure.items()
         for server, placed in servers.items()
@@ -371,26 +350,18 @@ def _standby_members(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[Pla
     for name, members in groups.items():
         pairs = [one for one in members if one.params.get("standby_on")]
         if len(pairs) == len(members):
-            yield from (
-                msgspec.structs.replace(one, lease=leases.FOR_EVER, contest=one.name) for one in pairs
-            )
+            yield from (msgspec.structs.replace(one, lease=leases.FOR_EVER, contest=one.name) for one in pairs)
         elif len(members) > 1:
             for one in members:
-                yield msgspec.structs.replace(
-                    one, lease=leases.group_lease_duration(one.params), contest=name
-                )
+                yield msgspec.structs.replace(one, lease=leases.group_lease_duration(one.params), contest=name)
 
 
-def _second_instances(
-    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
-) -> Iterator[PlacedRole]:
+def _second_instances(roles: Mapping[names.RoleName, PlacedRole], document: model.Document) -> Iterator[PlacedRole]:
     """For each role with `standby_on`, yield the role's second instance, which runs on the server that `standby_on`
     names.
     """
     pairs = [placed for placed in roles.values() if placed.is_paired]
-    sites = (
-        {server: site for site, servers in document.structure.items() for server in servers} if pairs else {}
-    )
+    sites = {server: site for site, servers in document.structure.items() for server in servers} if pairs else {}
     for placed in pairs:
         other = placed.params["standby_on"]
         if isinstance(other, str) and other in sites and other != placed.server:
@@ -416,15 +387,9 @@ def _worker_refresh_id(server: model.Server, role: names.RoleName) -> str:
     return request if role in roles.split() else ""
 
 
-def _following_jobs(
-    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
-) -> Iterator[PlacedRole]:
+def _following_jobs(roles: Mapping[names.RoleName, PlacedRole], document: model.Document) -> Iterator[PlacedRole]:
     """Yield each job that has `follows`, with the instance that it follows on its own server."""
-    jobs = [
-        one
-        for one in roles.values()
-        if one.type in references.JOBS and isinstance(one.params.get("follows"), str)
-    ]
+    jobs = [one for one in roles.values() if one.type in references.JOBS and isinstance(one.params.get("follows"), str)]
     instances: dict[names.ServerName | None, list[PlacedRole]] = {}
     for one in (*roles.values(), *_second_instances(roles, document)) if jobs else ():
         if one.type == references.PROCESS and one.running:
@@ -472,9 +437,7 @@ def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, _
             listed = of_params.get(id(placed.params))
             if listed is None:
                 found = tuple(sorted(references.in_params(placed.params)))
-                listed = of_params[id(placed.params)] = _ReferenceList(
-                    found, tuple(map(references.role_of, found))
-                )
+                listed = of_params[id(placed.params)] = _ReferenceList(found, tuple(map(references.role_of, found)))
             if listed.references:
                 yield placed.name, listed
 
@@ -487,9 +450,7 @@ def _resolve_references(
 ) -> PlacedRole:
     """Return a program with the values of those references in `listed` that resolve."""
     values = {
-        reference: value
-        for reference in listed
-        if (value := resolve_reference(roles, name, reference, document))
+        reference: value for reference in listed if (value := resolve_reference(roles, name, reference, document))
     }
     return msgspec.structs.replace(roles[name], references=values)
 

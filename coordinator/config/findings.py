@@ -74,9 +74,7 @@ class _Entry(msgspec.Struct):
             return self.finding
         roles = len({subject.role for subject in self.subjects if subject.role})
         sites = len({subject.site for subject in self.subjects if subject.site})
-        counts = [
-            wording.count(number, noun) for number, noun in ((roles, "role"), (sites, "site")) if number
-        ]
+        counts = [wording.count(number, noun) for number, noun in ((roles, "role"), (sites, "site")) if number]
         suffix = f" (affects {' on '.join(counts)})" if counts else ""
         return msgspec.structs.replace(self.finding, message=self.finding.message + suffix)
 
@@ -96,9 +94,7 @@ class Findings:
         self.reports = 0
         """How many errors and warnings were added, including those that were merged or left out."""
 
-    def error(
-        self, rule: str, path: Path, message: str, hint: str = "", *, subject: Subject | None = None
-    ) -> None:
+    def error(self, rule: str, path: Path, message: str, hint: str = "", *, subject: Subject | None = None) -> None:
         self.add(Finding(rule, "error", path, message, hint), subject)
 
     def warn(self, rule: str, path: Path, message: str, hint: str = "") -> None:
@@ -141,9 +137,7 @@ class Findings:
             if entry.finding.path == path:
                 entry.finding = msgspec.structs.replace(entry.finding, hint="")
 
-    def suggest(
-        self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
-    ) -> str:
+    def suggest(self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = "") -> str:
         """Return a "did you mean" hint with the most similar known name, or `otherwise` if there is none. The
         search is slow, so it is skipped if the error is a duplicate or if the limit on errors has been reached.
         """

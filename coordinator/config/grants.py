@@ -40,7 +40,9 @@ _Prefix = Annotated[
 
 
 class Grant(model.Struct, frozen=True):
-    """What an application may contain. The names of its secrets and artifacts must begin with its own name and a slash."""
+    """What an application may contain. The names of its secrets and artifacts must begin with its own name
+    and a slash.
+    """
 
     users: Annotated[
         tuple[_User, ...],
@@ -50,7 +52,8 @@ class Grant(model.Struct, frozen=True):
     keys: Annotated[
         tuple[_Prefix, ...],
         describe(
-            "The key prefixes that the programs may list in `keys`. Each ends with a slash, and `{site}/` and `{server}/` stand for the program's own site and server."
+            "The key prefixes that the programs may list in `keys`. Each ends with a slash, and `{site}/` and "
+            "`{server}/` stand for the program's own site and server."
         ),
     ] = ()
 
@@ -121,9 +124,7 @@ def _check_directory(_holder: Holder, value: object) -> str:
 
 
 def _check_data_directory(_holder: Holder, value: object) -> str:
-    return (
-        "" if _is_below(_IN_STATE, value) else "name a folder in {state}, such as {state}/data, without `..`"
-    )
+    return "" if _is_below(_IN_STATE, value) else "name a folder in {state}, such as {state}/data, without `..`"
 
 
 def _check_name(holder: Holder, value: object) -> str:

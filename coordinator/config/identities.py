@@ -75,9 +75,7 @@ class Resolution(msgspec.Struct, frozen=True):
 
 def is_stateful(placed: _Role) -> bool:
     """Return whether a program is declared to keep data."""
-    return placed.type in references.PROGRAMS and (
-        placed.params.get("stateful") is True or "standby" in placed.params
-    )
+    return placed.type in references.PROGRAMS and (placed.params.get("stateful") is True or "standby" in placed.params)
 
 
 def carry_over_identities(
@@ -209,9 +207,7 @@ class _PredecessorMatcher:
 
     def renames(self) -> tuple[InferredRename, ...]:
         """Return the renames that rest on equal settings. Roles of one site template share their line."""
-        patterns = [
-            _whole_word_pattern(old.site or "").sub("{site}", old.identity) for old, _new in self._inferred
-        ]
+        patterns = [_whole_word_pattern(old.site or "").sub("{site}", old.identity) for old, _new in self._inferred]
         counts = collections.Counter(patterns)
         return tuple(
             InferredRename(
@@ -258,14 +254,10 @@ class _PredecessorMatcher:
         servers = {one.server for one in gone}
         for side, roles in enumerate((gone, added)):
             for placed in (one for one in roles if one.server in servers):
-                alike[placed.server, placed.type, _rename_invariant_params(placed, _INCIDENTAL)][side].append(
-                    placed
-                )
+                alike[placed.server, placed.type, _rename_invariant_params(placed, _INCIDENTAL)][side].append(placed)
         for olds, new_roles in alike.values():
             equal = {
-                new.name: [
-                    old for old in olds if _rename_invariant_params(old) == _rename_invariant_params(new)
-                ]
+                new.name: [old for old in olds if _rename_invariant_params(old) == _rename_invariant_params(new)]
                 for new in new_roles
             }
             counts = collections.Counter(old.name for some in equal.values() for old in some)
@@ -345,9 +337,7 @@ def _group_identities(
         for group, members in after.items()
         if (identity := _written_identity(members) or known.get(group))
     }
-    former = {
-        one.identity: group for group, members in before.items() for one in members if group not in after
-    }
+    former = {one.identity: group for group, members in before.items() for one in members if group not in after}
     old_sites = {site for server, site in topology.site_by_server(new.document).items() if server in older}
     used = set(chosen.values())
     for group in sorted(after.keys() - chosen.keys()):

@@ -15,9 +15,7 @@ from coordinator.support import wording
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,99}")
-_OF_THE_SYSTEM = re.compile(
-    r"PATH|HOME|USER|LOGNAME|SHELL|LANG|IFS|ENV|(BASH|LD|LC)_.*|PYTHON.*|NODE_OPTIONS"
-)
+_OF_THE_SYSTEM = re.compile(r"PATH|HOME|USER|LOGNAME|SHELL|LANG|IFS|ENV|(BASH|LD|LC)_.*|PYTHON.*|NODE_OPTIONS")
 """The variables that change how a program is loaded or run. A parameter sets one only if the document names it."""
 
 
@@ -26,14 +24,14 @@ class Parameter(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
     default: Annotated[
         str | int | None,
-        msgspec.Meta(
-            description="The value if the request gives none. Without a default, a value is required."
-        ),
+        msgspec.Meta(description="The value if the request gives none. Without a default, a value is required."),
     ] = None
     environment: Annotated[
         str | None,
         msgspec.Meta(
-            description="The environment variable that receives the value. The default is the parameter's name in upper case."
+            description=(
+                "The environment variable that receives the value. The default is the parameter's name in upper case."
+            )
         ),
     ] = None
 
@@ -60,7 +58,8 @@ def validate_declarations(declared: Declared, variables: Collection[str], *, is_
     for name, parameter in by_name(declared).items():
         if _NAME.fullmatch(name) is None:
             raise ValueError(
-                f"invalid parameter name {name[:80]!r}: use at most 64 letters, digits, '_' and '-', and begin with a letter"
+                f"invalid parameter name {name[:80]!r}: use at most 64 letters, digits, '_' and '-', "
+                "and begin with a letter"
             )
         variable = _environment_variable_name(name, parameter)
         if _VARIABLE.fullmatch(variable) is None or variable.startswith("TIERCAST_"):
@@ -69,7 +68,8 @@ def validate_declarations(declared: Declared, variables: Collection[str], *, is_
             )
         if parameter.environment is None and _OF_THE_SYSTEM.fullmatch(variable):
             raise ValueError(
-                f"the parameter {name} would replace the system's variable {variable}; rename the parameter, or set parameters.{name}.environment"
+                f"the parameter {name} would replace the system's variable {variable}; rename the parameter, or set "
+                f"parameters.{name}.environment"
             )
         if variable in taken:
             raise ValueError(f"the environment variable {variable} is set twice")
@@ -82,7 +82,9 @@ def validate_declarations(declared: Declared, variables: Collection[str], *, is_
 
 
 def environment(declared: Declared, values: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment variables for one run. Raises `RefusedError` for an undeclared, missing or invalid value."""
+    """Return the environment variables for one run. Raises `RefusedError` for an undeclared, missing or
+    invalid value.
+    """
     parameters = by_name(declared)
     for name, value in values.items():
         if name not in parameters:
@@ -93,12 +95,9 @@ def environment(declared: Declared, values: Mapping[str, str]) -> dict[str, str]
         if problem := _problem(name, value):
             raise errors.RefusedError(problem)
     if missing := [name for name, one in parameters.items() if one.default is None and name not in values]:
-        raise errors.RefusedError(
-            f"the job requires a value for {wording.listing(missing, limits.JOB_PARAMETERS)}"
-        )
+        raise errors.RefusedError(f"the job requires a value for {wording.listing(missing, limits.JOB_PARAMETERS)}")
     return {
-        _environment_variable_name(name, one): values.get(name, str(one.default))
-        for name, one in parameters.items()
+        _environment_variable_name(name, one): values.get(name, str(one.default)) for name, one in parameters.items()
     }
 
 
@@ -108,7 +107,5 @@ def _environment_variable_name(name: str, parameter: Parameter) -> str:
 
 def _problem(name: str, value: str) -> str:
     if len(value) > limits.JOB_VALUE_CHARACTERS:
-        return (
-            f"the value of {name} is too long: {len(value)} characters (limit {limits.JOB_VALUE_CHARACTERS})"
-        )
+        return f"the value of {name} is too long: {len(value)} characters (limit {limits.JOB_VALUE_CHARACTERS})"
     return f"the value of {name} contains a NUL character, which is not allowed" if "\0" in value else ""

@@ -1,7 +1,8 @@
 """Recognises the programs that may take long to stop, such as a queue worker that finishes its job. The module is pure.
 
 Such a program is *draining* from its stop signal until it has exited. Its worker process enforces `stop.timeout` and
-reports the status code `DRAINING`. Every other time limit of a stop or a change is suspended while that code is reported.
+reports the status code `DRAINING`. Every other time limit of a stop or a change is suspended while that code is
+reported.
 """
 
 from collections.abc import Mapping

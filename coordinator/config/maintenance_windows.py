@@ -17,7 +17,10 @@ from coordinator.config import model, rollout_settings
 LABEL = "tiercast.window"
 PER_SITE = "per site"
 """Stands for the window of a rollout whose sites have different windows."""
-EXAMPLE = 'write two times of day, optionally after the days on which the window opens, such as "22:00-05:00" or "Mon-Thu 22:00-05:00"'
+EXAMPLE = (
+    "write two times of day, optionally after the days on which the window opens, such as "
+    '"22:00-05:00" or "Mon-Thu 22:00-05:00"'
+)
 
 _DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _EVERY_DAY = frozenset(range(7))
@@ -44,9 +47,7 @@ class Period(msgspec.Struct, frozen=True):
         time, day = moment.time(), moment.weekday()
         if self.opens < self.closes:
             return day in self.days and self.opens <= time < self.closes
-        return (day in self.days and time >= self.opens) or (
-            (day - 1) % 7 in self.days and time < self.closes
-        )
+        return (day in self.days and time >= self.opens) or ((day - 1) % 7 in self.days and time < self.closes)
 
     def __str__(self) -> str:
         closes = "24:00" if self.closes == dt.time() else f"{self.closes:%H:%M}"
@@ -154,7 +155,9 @@ def of_site(document: model.Document, site: names.SiteName) -> str:
 
 
 def of_change(old: model.Document, new: model.Document, site: names.SiteName) -> str:
-    """Return a site's window for the change from `old` to `new`. A site that the change removes keeps its own window."""
+    """Return a site's window for the change from `old` to `new`. A site that the change removes keeps its
+    own window.
+    """
     before = old.sites.get(site)
     own = before is not None and site not in new.sites and before.labels.get(LABEL)
     return own or of_site(new, site)

@@ -26,10 +26,7 @@ def of_site(document: model.Document, site: names.SiteName | None) -> str:
 def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     """Return the network of each server on a private site."""
     return {
-        server: site
-        for site, servers in document.structure.items()
-        if of_site(document, site)
-        for server in servers
+        server: site for site, servers in document.structure.items() if of_site(document, site) for server in servers
     }
 
 
@@ -38,9 +35,7 @@ def private_servers_for_change(old: model.Document, new: model.Document) -> Mapp
     `new`, because the change may rename the site. For a server that the change removes, the network is taken from
     `old`.
     """
-    removed = {
-        server: network for server, network in private_servers(old).items() if server not in new.servers
-    }
+    removed = {server: network for server, network in private_servers(old).items() if server not in new.servers}
     return removed | dict(private_servers(new))
 
 
@@ -76,9 +71,7 @@ def possible_client_servers(
     sites, result = _listed_servers(document), set[names.ServerName]()
     for server in targets:
         if server in sites:
-            if not (
-                of_site(document, sites[server]) or public_addresses.of_server(document.servers.get(server))
-            ):
+            if not (of_site(document, sites[server]) or public_addresses.of_server(document.servers.get(server))):
                 return None
             if server not in result:
                 result.update(document.structure[sites[server]])

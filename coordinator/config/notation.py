@@ -1,8 +1,8 @@
 """Formats documents and their values as text, for hints that can be copied and for showing uploaded files. The
 module is pure.
 
-Any YAML parser reads the output of `flow_item` as the original value, and the output of `join_yaml_files` as the original
-files.
+Any YAML parser reads the output of `flow_item` as the original value, and the output of `join_yaml_files` as the
+original files.
 """
 
 import json

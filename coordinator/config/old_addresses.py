@@ -12,9 +12,7 @@ from coordinator import names
 from coordinator.config import expansion, model, networks, references
 
 _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
-_MAY_BE_ADDRESS = re.compile(
-    rb"\.[0-9]{1,3}\.[0-9]|:[0-9A-Fa-f]{0,4}:"
-)  # much faster to search for than `_WORD`
+_MAY_BE_ADDRESS = re.compile(rb"\.[0-9]{1,3}\.[0-9]|:[0-9A-Fa-f]{0,4}:")  # much faster to search for than `_WORD`
 
 
 class StaleAddress(msgspec.Struct, frozen=True):
@@ -61,11 +59,7 @@ def _params_containing_addresses(expanded: expansion.Expanded) -> Mapping[int, t
     a template share their parameters.
     """
     bodies = {id(params): msgspec.json.encode(params) for params in expansion.parameter_maps(expanded)}
-    return {
-        key: (body, sorted(set(_addresses(body))))
-        for key, body in bodies.items()
-        if _MAY_BE_ADDRESS.search(body)
-    }
+    return {key: (body, sorted(set(_addresses(body)))) for key, body in bodies.items() if _MAY_BE_ADDRESS.search(body)}
 
 
 def _addresses(body: bytes) -> Iterator[str]:

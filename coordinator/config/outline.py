@@ -25,8 +25,7 @@ def outline(document: model.Document) -> names.Digest:
     """Return the digest of the document, ignoring the parameters that no change rule reads."""
     distinct = {id(role): role for role in document.roles.values()}
     roles = {
-        key: msgspec.structs.replace(role, params=_rule_relevant_params(role.params))
-        for key, role in distinct.items()
+        key: msgspec.structs.replace(role, params=_rule_relevant_params(role.params)) for key, role in distinct.items()
     }
     bare = msgspec.structs.replace(
         document,

@@ -5,9 +5,7 @@ from coordinator.config import expansion, model, references, topology
 from coordinator.support import service_messages
 
 
-def list_for_server(
-    expanded: expansion.Expanded, server: names.ServerName
-) -> tuple[service_messages.Service, ...]:
+def list_for_server(expanded: expansion.Expanded, server: names.ServerName) -> tuple[service_messages.Service, ...]:
     """Return a server's programs. A disabled program is `down`, and the state of any other is `unknown`."""
     placement = topology.placement_of(expanded.document, server)
     if placement is None:

@@ -41,9 +41,7 @@ def label(address: str, ports: Mapping[str, int]) -> str:
 def parse(text: str) -> PublicAddress | None:
     """Parse a label, or return None if it is invalid."""
     host, *words = text.split(" ")
-    ports = {
-        name: endpoints.parse(f"host:{port}") for name, _, port in (word.partition("=") for word in words)
-    }
+    ports = {name: endpoints.parse(f"host:{port}") for name, _, port in (word.partition("=") for word in words)}
     if not (_is_host(host) and ports.keys() <= {*PORT_NAMES}) or None in ports.values():
         return None
     return PublicAddress(host.lower(), {name: endpoint.port for name, endpoint in ports.items() if endpoint})

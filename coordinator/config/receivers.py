@@ -47,13 +47,16 @@ class Receiver(model.Struct, frozen=True):
     url: Annotated[
         str | SecretUrl,
         describe(
-            "The `https` or `http` address, or `smtp://[USER:PASSWORD@]HOST[:PORT]` or `smtps://...` for e-mail. Every server and every user can read the document, so use a secret if the address contains a token or a password."
+            "The `https` or `http` address, or `smtp://[USER:PASSWORD@]HOST[:PORT]` or `smtps://...` "
+            "for e-mail. Every server and every user can read the document, so use a secret if the "
+            "address contains a token or a password."
         ),
     ]
     format: Annotated[
         Literal["alertmanager", "alertmanager-api", "slack", "teams", "email"],
         describe(
-            "What the receiver accepts. `alertmanager` is what Alertmanager sends to a webhook, and `alertmanager-api` is what Alertmanager accepts at `/api/v2/alerts`."
+            "What the receiver accepts. `alertmanager` is what Alertmanager sends to a webhook, and "
+            "`alertmanager-api` is what Alertmanager accepts at `/api/v2/alerts`."
         ),
     ] = "alertmanager"
     after: Annotated[
@@ -63,13 +66,9 @@ class Receiver(model.Struct, frozen=True):
     ] = "1m"
     sites: Annotated[
         tuple[str, ...],
-        describe(
-            "Names or patterns of sites. If they are given, only the problems of these sites are reported."
-        ),
+        describe("Names or patterns of sites. If they are given, only the problems of these sites are reported."),
     ] = ()
-    severity: Annotated[Literal["warning", "critical"], describe("The lowest severity that is reported.")] = (
-        "warning"
-    )
+    severity: Annotated[Literal["warning", "critical"], describe("The lowest severity that is reported.")] = "warning"
     heartbeat: Annotated[
         Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["1m"])] | None,
         describe("How often the receiver also gets a message that the coordinator is running."),
@@ -91,7 +90,8 @@ class Receiver(model.Struct, frozen=True):
     insecure_skip_verify: Annotated[
         bool,
         describe(
-            "Whether any certificate of the mail server is accepted. This cannot be combined with a password or with `ca`."
+            "Whether any certificate of the mail server is accepted. This cannot be combined with a "
+            "password or with `ca`."
         ),
     ] = False
 
@@ -209,12 +209,8 @@ def check(
                 collector.warn(RULE, (*path, "sites", index), message, findings.suggest(pattern, sites, ""))
         for index, wanted in enumerate(receiver.applications):
             if wanted not in applications:
-                message = (
-                    f"there is no application {wanted[:80]!r}, so the receiver {name} gets nothing for it"
-                )
-                collector.warn(
-                    RULE, (*path, "applications", index), message, findings.suggest(wanted, applications)
-                )
+                message = f"there is no application {wanted[:80]!r}, so the receiver {name} gets nothing for it"
+                collector.warn(RULE, (*path, "applications", index), message, findings.suggest(wanted, applications))
 
 
 def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> None:
@@ -263,7 +259,5 @@ def _setting_faults(receiver: Receiver) -> Iterator[tuple[str, str]]:
         invalid_url_reason(receiver.proxy) or proxy.scheme != "http" or not proxy.port or "@" in proxy.netloc
     ):
         yield "proxy", "must have the form http://HOST:PORT, without credentials"
-    if receiver.web_url and (
-        invalid_url_reason(receiver.web_url) or "@" in web.netloc or web.query or web.fragment
-    ):
+    if receiver.web_url and (invalid_url_reason(receiver.web_url) or "@" in web.netloc or web.query or web.fragment):
         yield "web_url", "must have the form https://HOST[:PORT]"

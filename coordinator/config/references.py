@@ -162,9 +162,7 @@ def _with_text(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain 
     key, *below = path
     if isinstance(value, Mapping):
         return {**value, key: _with_text(value[key], tuple(below), text)}
-    return [
-        _with_text(item, tuple(below), text) if index == key else item for index, item in enumerate(value)
-    ]
+    return [_with_text(item, tuple(below), text) if index == key else item for index, item in enumerate(value)]
 
 
 def builtin_job_type_name(catalogue: Container[names.RoleTypeName]) -> names.RoleTypeName:

@@ -74,9 +74,7 @@ def requested_refresh(document: model.Document) -> WorkerRefreshRequest | None:
 def of_document(document: model.Document) -> Releases:
     labelled = (item for item in document.servers.items() if model.REFRESH_LABEL in item[1].labels)
     refreshed = {name: server.labels[model.REFRESH_LABEL] for name, server in labelled}
-    return Releases(
-        current(document), _from_label(document, PREVIOUS_LABEL), requested_refresh(document), refreshed
-    )
+    return Releases(current(document), _from_label(document, PREVIOUS_LABEL), requested_refresh(document), refreshed)
 
 
 def may_be_in(body: bytes) -> bool:
@@ -114,9 +112,7 @@ def with_releases(document: model.Document, releases: Releases) -> model.Documen
 
 def _with_refresh(server: model.Server, label: str | None) -> model.Server:
     labels = {key: value for key, value in server.labels.items() if key != model.REFRESH_LABEL}
-    return msgspec.structs.replace(
-        server, labels=labels if label is None else labels | {model.REFRESH_LABEL: label}
-    )
+    return msgspec.structs.replace(server, labels=labels if label is None else labels | {model.REFRESH_LABEL: label})
 
 
 def differ_only_in_refresh(one: model.Document, other: model.Document) -> bool:

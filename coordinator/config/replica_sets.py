@@ -60,7 +60,9 @@ def copy_stem(role: expansion.PlacedRole) -> str:
 def copies_on_server(
     role: expansion.PlacedRole, replicas: Iterable[expansion.PlacedRole]
 ) -> list[expansion.PlacedRole]:
-    """Return those of a role's `replicas` that are its numbered copies on the same server, including the role itself."""
+    """Return those of a role's `replicas` that are its numbered copies on the same server, including the
+    role itself.
+    """
     stem = copy_stem(role)
     return [one for one in replicas if stem and one.server == role.server and copy_stem(one) == stem]
 
@@ -99,9 +101,7 @@ def is_placement_changing(
     """Return whether a server hands a role over, takes one over, or gets its first replica of one of the `sets`. Such a
     server restarts before all turns, and its state before the change says nothing about its replicas.
     """
-    before, after = (
-        [role for role in one.by_server.get(server, ()) if role.running] for one in (current, wanted)
-    )
+    before, after = ([role for role in one.by_server.get(server, ()) if role.running] for one in (current, wanted))
     known = {name_of(current, role) for role in before}
     added = {name_of(wanted, role) for role in after if not role.contest} - known
     return not added.isdisjoint(sets) or any(
@@ -114,8 +114,8 @@ def is_placement_changing(
 def is_losing_replica(
     current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName, keep: int
 ) -> bool:
-    """Return whether a change removes a server's last replica of a set that its site keeps. Such a server restarts after
-    all turns, so that the replica serves while the others restart.
+    """Return whether a change removes a server's last replica of a set that its site keeps. Such a server restarts
+    after all turns, so that the replica serves while the others restart.
 
     That does not apply if the change also moves a role of the server, because moves have their own order. If the change
     alters the server's instance of a standby set, it applies only if the site cannot otherwise keep `keep` replicas up.
@@ -167,9 +167,7 @@ def without_servers(expanded: expansion.Expanded, servers: Iterable[names.Server
     return _without_roles(expanded, [role for one in servers for role in expanded.by_server.get(one, ())])
 
 
-def _without_roles(
-    expanded: expansion.Expanded, omitted: Collection[expansion.PlacedRole]
-) -> expansion.Expanded:
+def _without_roles(expanded: expansion.Expanded, omitted: Collection[expansion.PlacedRole]) -> expansion.Expanded:
     if not omitted:
         return expanded
     roles, by_server = dict(expanded.roles), dict(expanded.by_server)
@@ -258,14 +256,9 @@ def restart_order(
     standbys = standby_servers(expanded, frozenset(promoted)) if keep else {}
     on_server = {
         server: Counter(
-            key
-            for role in roles
-            if role.running
-            for key in keys(name_of(expanded, role), role.site or "", keep_per)
+            key for role in roles if role.running for key in keys(name_of(expanded, role), role.site or "", keep_per)
         )
-        for server, roles in sorted(
-            expanded.by_server.items(), key=lambda item: (item[0] in standbys, item[0])
-        )
+        for server, roles in sorted(expanded.by_server.items(), key=lambda item: (item[0] in standbys, item[0]))
     }
     totals = Counter(key for counts in on_server.values() for key in counts.elements())
     restarting, first_free = Counter[tuple[Key, int]](), Counter[Key]()
@@ -297,9 +290,7 @@ def standby_servers(
     return by_active
 
 
-def active_server(
-    standby_group: standby.StandbyGroup, promoted: Collection[names.ServerName]
-) -> names.ServerName:
+def active_server(standby_group: standby.StandbyGroup, promoted: Collection[names.ServerName]) -> names.ServerName:
     """Return the server that is assumed to run the active instance of a standby set; see `restart_queue`."""
     servers = [instance.server for instance in standby_group.instances]
     return next((server for server in servers[1:] if server in promoted), servers[0])

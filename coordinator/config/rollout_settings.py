@@ -1,9 +1,9 @@
 """Checks stages, and reads the rollout settings and the site time zones of a document.
 
-Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `for_older_servers` therefore moves the
-newer rollout settings into site labels, which every release accepts. Read them with `of_document` and `zone_name`,
-never from the fields of the document. The setting `replace` is not stored at all, because only the request that
-contains it needs it; see `application_sections.replaces_releases`.
+Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `for_older_servers` therefore
+moves the newer rollout settings into site labels, which every release accepts. Read them with `of_document` and
+`zone_name`, never from the fields of the document. The setting `replace` is not stored at all, because only the request
+that contains it needs it; see `application_sections.replaces_releases`.
 """
 
 import datetime as dt
@@ -30,9 +30,7 @@ _RELEASED_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 def check_stage_time(seconds: float) -> None:
     """Raise `UsageError` if the time for which a stage must stay healthy is out of range."""
     if not 0 <= seconds <= STAGE_TIME_MAX_S:
-        raise errors.UsageError(
-            f"the stage time of the rollout must be between 0 s and 7 days, not {seconds:g} s"
-        )
+        raise errors.UsageError(f"the stage time of the rollout must be between 0 s and 7 days, not {seconds:g} s")
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
@@ -67,7 +65,10 @@ def _check_numeric_stage(stage: str, earlier: Sequence[str]) -> None:
         if other[0].isdigit() and other.endswith("%") == is_share and int(other.removesuffix("%")) >= number:
             raise errors.UsageError(
                 f"the rollout stage {stage} adds no server, because it is not larger than the earlier stage {other}",
-                hint="list the stages in increasing order; each number or percentage is a total that includes the earlier stages",
+                hint=(
+                    "list the stages in increasing order; each number or percentage is a total that "
+                    "includes the earlier stages"
+                ),
             )
 
 

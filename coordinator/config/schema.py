@@ -28,9 +28,7 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
     components = dict(components)
     # A variable is the last alternative, as for other keys, so that the released alternatives keep their positions.
     components["SourceRole"]["properties"]["count"]["anyOf"].sort(key=lambda one: one["type"] == "string")
-    params_schemas = {
-        kind: _resolve_ref(schema, components) for kind, schema in zip(structs, schemas, strict=True)
-    }
+    params_schemas = {kind: _resolve_ref(schema, components) for kind, schema in zip(structs, schemas, strict=True)}
     for kind in kinds:
         if pydantic_params.is_model(catalogue[kind].params):
             params_schemas[kind], definitions = pydantic_params.schema(catalogue[kind].params, kind)
@@ -42,9 +40,7 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
     }
     components["Template"] = {
         **components["Template"],
-        "allOf": [
-            _if_type_clause(kind, _without_required(params_schemas[kind]), own=False) for kind in kinds
-        ],
+        "allOf": [_if_type_clause(kind, _without_required(params_schemas[kind]), own=False) for kind in kinds],
     }
     components |= _source_components(components)
     is_flat = {"properties": {"schema": {"const": model.SCHEMA}}, "required": ["schema"]}
@@ -85,9 +81,7 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
     """
     if not isinstance(schema, dict):
         return schema
-    result = {
-        key: value for key, value in schema.items() if key != "required"
-    }  # another layer may add the key
+    result = {key: value for key, value in schema.items() if key != "required"}  # another layer may add the key
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         result["$ref"] = f"#/$defs/Source{name}"

@@ -22,9 +22,7 @@ PARAMETERS: Mapping[str, tuple[str, ...]] = {
 """
 
 
-def paths_requiring_schema_2(
-    document: model.Document, *, has_own_job_type: bool = False
-) -> Iterator[findings.Path]:
+def paths_requiring_schema_2(document: model.Document, *, has_own_job_type: bool = False) -> Iterator[findings.Path]:
     """Yield the path of every section and parameter in the document that requires `schema: tiercast/2`. If the
     user's own package has a role type `job`, the parameters of that type are the user's own.
     """

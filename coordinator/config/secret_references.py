@@ -86,9 +86,7 @@ def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozens
     secret.
     """
     roles = expanded.by_server.get(server, ())
-    return frozenset(
-        reference for placed in roles if placed.enabled for reference in of_params(placed.params)
-    )
+    return frozenset(reference for placed in roles if placed.enabled for reference in of_params(placed.params))
 
 
 def references_with_roles(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
@@ -137,22 +135,18 @@ def pin_versions(
     its pin, which is the version and the digest of the value. Existing pins are replaced.
 
     A pin is written next to the name of its secret, so the roles of a template share one pin. The key `generate`
-    is removed from each template whose roles have all their pins. Servers therefore never receive the key, and a missing
-    secret of one template does not make the others look changed.
+    is removed from each template whose roles have all their pins. Servers therefore never receive the key, and a
+    missing secret of one template does not make the others look changed.
 
-    A secret that no running role uses keeps what the `active` document has. A new version of that secret would otherwise
-    become part of the next change, whichever application makes it.
+    A secret that no running role uses keeps what the `active` document has. A new version of that secret would
+    otherwise become part of the next change, whichever application makes it.
     """
     document = expanded.document
     running = {
-        id(one.params): one
-        for one in expanded.roles.values()
-        if one.running and uses_secrets(catalogue, one.type)
+        id(one.params): one for one in expanded.roles.values() if one.running and uses_secrets(catalogue, one.type)
     }.values()
     lacking = {id(one.params) for one in running if not to_generate((one,)) <= pins.keys()}
-    incomplete = {
-        document.roles[name].like for name, one in expanded.roles.items() if id(one.params) in lacking
-    }
+    incomplete = {document.roles[name].like for name, one in expanded.roles.items() if id(one.params) in lacking}
     if active is not None:
         used = {name for one in running for _, name, _ in entries(one.params)}
         kept = {name: pin for name, pin in _written_pins(active).items() if name not in used}
@@ -197,9 +191,7 @@ def _pinned_role(
     return written if params is written.params else msgspec.structs.replace(written, params=params)
 
 
-def _with_pins(
-    params: Mapping[str, Any], pins: Mapping[str, str], dropped: Collection[str]
-) -> Mapping[str, Any]:
+def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str], dropped: Collection[str]) -> Mapping[str, Any]:
     """Return the parameters of one role or template with the pins (version and digest) of its secrets set from
     `pins`. A secret that is not in `pins` loses its pin. The fields in `dropped` are removed first.
     """

@@ -55,9 +55,7 @@ def select(
         if visible_sites is None or site in visible_sites
     }
     servers = {
-        server
-        for server, site in sites.items()
-        if matches(site, selector.site) and matches(server, selector.server)
+        server for server, site in sites.items() if matches(site, selector.site) and matches(server, selector.server)
     }
     if selector.label:
         labels = {server: _labels(document, site, server) for server, site in sites.items()}
@@ -74,9 +72,7 @@ def select(
     templates = {role: document.roles[role].like or "" for _, role in placed}
     matched = (_match_template_or_name(templates, pattern) for pattern in name_lists.split(selector.like))
     roles = frozenset[names.RoleName]().union(*matched) if selector.like else frozenset(templates)
-    return Selection(
-        frozenset(server for server, role in placed if role in roles and server in servers), roles
-    )
+    return Selection(frozenset(server for server, role in placed if role in roles and server in servers), roles)
 
 
 def matches(name: str, patterns: str) -> bool:
@@ -105,9 +101,7 @@ def _labels(document: model.Document, site: names.SiteName, server: names.Server
     return {**document.sites[site].labels, **document.servers[server].labels}
 
 
-def _match_label(
-    labels: Mapping[names.ServerName, Mapping[str, str]], condition: str
-) -> set[names.ServerName]:
+def _match_label(labels: Mapping[names.ServerName, Mapping[str, str]], condition: str) -> set[names.ServerName]:
     """Return the servers that meet one label condition: `key`, `key=value` or `key!=value`.
 
     Raises `NotFoundError` if no server has the label or the value. This also applies to `!=`, because a misspelt
@@ -139,16 +133,12 @@ def _match_label(
 
 def _match_template_or_name(templates: Mapping[names.RoleName, str], pattern: str) -> list[names.RoleName]:
     """Return the roles whose template matches the pattern or, if there are none, the roles whose name matches it."""
-    roles = [
-        role for role, template in templates.items() if template and fnmatch.fnmatchcase(template, pattern)
-    ]
+    roles = [role for role, template in templates.items() if template and fnmatch.fnmatchcase(template, pattern)]
     roles = roles or [role for role in templates if fnmatch.fnmatchcase(role, pattern)]
     if not roles:
         known = sorted(set(templates.values()) - {""})
         otherwise = (
-            f"the templates in use are {wording.listing(known)}"
-            if known
-            else "run `tiercast roles` to list the roles"
+            f"the templates in use are {wording.listing(known)}" if known else "run `tiercast roles` to list the roles"
         )
         raise errors.NotFoundError(
             f"no template or role matches {pattern[:QUOTED_CHARACTERS]!r}",

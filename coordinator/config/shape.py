@@ -101,8 +101,7 @@ def _has_no_constraints(kind: Any) -> bool:  # noqa: ANN401
     if typing.get_origin(kind) is not typing.Annotated:
         return False
     return all(
-        isinstance(meta, msgspec.Meta)
-        and meta == msgspec.Meta(title=meta.title, description=meta.description)
+        isinstance(meta, msgspec.Meta) and meta == msgspec.Meta(title=meta.title, description=meta.description)
         for meta in typing.get_args(kind)[1:]
     )
 
@@ -121,9 +120,7 @@ def _constraint_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[F
         has_type_fault = True
         yield _check_suggestion(fault, kind) if fault.path == path else fault
     if not has_type_fault:
-        yield from (
-            _reword_pattern_error(fault, kind, value) for fault in _conversion_faults(value, kind, path)
-        )
+        yield from (_reword_pattern_error(fault, kind, value) for fault in _conversion_faults(value, kind, path))
 
 
 def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
@@ -135,9 +132,7 @@ def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
         msgspec.convert(fault.meant, kind)
     except msgspec.ValidationError:
         examples = _examples(kind)
-        return msgspec.structs.replace(
-            fault, hint=f"for example {examples}" if examples else "", meant=msgspec.UNSET
-        )
+        return msgspec.structs.replace(fault, hint=f"for example {examples}" if examples else "", meant=msgspec.UNSET)
     return fault
 
 
@@ -169,19 +164,13 @@ def _union_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]
     elif isinstance(value, Mapping) and len(structs := [item for item in others if _is_struct(item)]) == 1:
         yield from faults(value, structs[0], path)
     elif (
-        isinstance(value, str)
-        and others
-        and typing.get_origin(others[0]) is typing.Literal
-        and _is_struct(others[-1])
+        isinstance(value, str) and others and typing.get_origin(others[0]) is typing.Literal and _is_struct(others[-1])
     ):
         yield from faults(value, others[0], path)
     else:
-        example_type = next(
-            (item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind
-        )
+        example_type = next((item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind)
         yield from (
-            _reword_pattern_error(fault, example_type, value)
-            for fault in _conversion_faults(value, kind, path)
+            _reword_pattern_error(fault, example_type, value) for fault in _conversion_faults(value, kind, path)
         )
 
 
@@ -202,9 +191,7 @@ def _struct_faults(value: object, kind: type[msgspec.Struct], path: findings.Pat
         yield from _conversion_faults(value, kind, path)
         return
     result = list(_fields(value, kind, path))
-    yield from result or _conversion_faults(
-        value, kind, path
-    )  # faults that only the struct's __post_init__ finds
+    yield from result or _conversion_faults(value, kind, path)  # faults that only the struct's __post_init__ finds
 
 
 def _fields(value: Mapping[Any, Any], kind: type[msgspec.Struct], path: findings.Path) -> Iterator[Fault]:

@@ -35,8 +35,8 @@ class SharedSecret(msgspec.Struct, frozen=True):
 
 
 def needs_matching_versions(users: Collection[_Role], expanded: expansion.Expanded) -> bool:
-    """Return whether the users of a secret may depend on each other's version of it. That is not assumed for the replicas
-    of one stateless program, so a staged rollout can try a new key on one of them.
+    """Return whether the users of a secret may depend on each other's version of it. That is not assumed for the
+    replicas of one stateless program, so a staged rollout can try a new key on one of them.
     """
     sets = {replica_sets.name_of(expanded, user) if user.name in expanded.roles else "" for user in users}
     return len(sets) > 1 or any(map(identities.is_stateful, users))

@@ -11,9 +11,7 @@ from coordinator.config import expansion, model, references
 from coordinator.support import units
 
 LABEL = "tiercast.heartbeat"
-LONGEST_S = (
-    limits.STALE_S / 2
-)  # a site then finds a new coordinator before its servers report that they are stale
+LONGEST_S = limits.STALE_S / 2  # a site then finds a new coordinator before its servers report that they are stale
 
 
 def interval_s(document: model.Document, site: names.SiteName) -> int:

@@ -98,8 +98,8 @@ def groups_by_identity(expanded: expansion.Expanded) -> Mapping[str, StandbyGrou
 
 
 def declares_data(params: expansion.Params) -> bool:
-    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica follows
-    the active instance until it is promoted. The parameters need not be valid.
+    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica
+    follows the active instance until it is promoted. The parameters need not be valid.
     """
     is_replica = bool(params.get("promote")) and "{active}" in str(params.get("standby"))
     return bool(params.get("stateful") or params.get("data_directory")) or is_replica
@@ -129,9 +129,7 @@ def remaining_group(
         return None
     others = ((one, placed) for one, placed in former.items() if placed is not roles[0])
     independent = tuple(one for one, placed in others if placed and "standby" not in placed.params)
-    return msgspec.structs.replace(
-        _build_group(name, [_named_by_identity(roles[0])]), independent=independent
-    )
+    return msgspec.structs.replace(_build_group(name, [_named_by_identity(roles[0])]), independent=independent)
 
 
 def with_previous_instances(standby_group: StandbyGroup, previous: expansion.Expanded) -> StandbyGroup:

@@ -30,9 +30,7 @@ def takeover_dependencies(old: model.Document, new: model.Document) -> Waits:
         for address in addresses
     }
     return {
-        name: holder
-        for name, address in wanted
-        if (holder := holders.get((private.get(name), address), name)) != name
+        name: holder for name, address in wanted if (holder := holders.get((private.get(name), address), name)) != name
     }
 
 
@@ -41,9 +39,7 @@ def _used(document: model.Document) -> frozenset[str]:
     """Return the current and former addresses of all servers."""
     servers = document.servers.values()
     current = [address for server in servers for address in server.interfaces.values()]
-    former = [
-        address for server in servers if server.former for some in server.former.values() for address in some
-    ]
+    former = [address for server in servers if server.former for some in server.former.values() for address in some]
     return frozenset(current + former) - {model.AUTO}
 
 

@@ -55,9 +55,7 @@ class Parent(msgspec.Struct, frozen=True):
 
 def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node, ...]:
     """Return the worker processes for the enabled roles of a server, sorted by name."""
-    result = (
-        Node(name, tuple(sorted(roles, key=_by_name))) for name, roles in roles_by_node(expanded, server)
-    )
+    result = (Node(name, tuple(sorted(roles, key=_by_name))) for name, roles in roles_by_node(expanded, server))
     return tuple(sorted(result, key=_by_name))
 
 
@@ -105,10 +103,7 @@ def placement_of(document: model.Document, server: names.ServerName) -> ServerPl
 def site_by_server(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
     """Return the site of every placed server."""
     return {
-        server: site
-        for site, servers in document.structure.items()
-        for server in servers
-        if server in document.servers
+        server: site for site, servers in document.structure.items() for server in servers if server in document.servers
     }
 
 
@@ -127,11 +122,7 @@ def roles_of_type(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tup
 def site_of_ic(expanded: expansion.Expanded, server: names.ServerName) -> names.SiteName | None:
     """Return the site of the relay that runs on this server, or None if the server has no relay."""
     return next(
-        (
-            role.site
-            for role in expanded.by_server.get(server, ())
-            if role.type == core_params.IC and role.enabled
-        ),
+        (role.site for role in expanded.by_server.get(server, ()) if role.type == core_params.IC and role.enabled),
         None,
     )
 
@@ -156,9 +147,7 @@ def coordinators_for_site(expanded: expansion.Expanded, site: names.SiteName | N
     """
     placed = roles_of_type(expanded, core_params.MIC)
     seen = (_parent_for_role(role, expanded.document, site) for role in placed)
-    return tuple(
-        dict.fromkeys((*seen, *(() if site in expanded.document.sites else map(_parent_for_role, placed))))
-    )
+    return tuple(dict.fromkeys((*seen, *(() if site in expanded.document.sites else map(_parent_for_role, placed)))))
 
 
 def coordinators_for_server(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
@@ -167,9 +156,7 @@ def coordinators_for_server(expanded: expansion.Expanded, server: names.ServerNa
     return coordinators_for_site(expanded, None if server_place is None else server_place.site)
 
 
-def reachable_agents(
-    document: model.Document, site: names.SiteName, origin: names.SiteName | None
-) -> Iterator[Parent]:
+def reachable_agents(document: model.Document, site: names.SiteName, origin: names.SiteName | None) -> Iterator[Parent]:
     """Yield the server agents of `site` to which a server of the site `origin` can connect."""
     is_reachable = networks.reaches(document, origin, site)
     for server in servers_of(document, site) if is_reachable else ():
@@ -178,9 +165,7 @@ def reachable_agents(
             _control_address(document, server),
         )
         if public is not None and origin != site:
-            yield Parent(
-                "shell", server, public.host, public.ports.get(public_addresses.AGENT, limits.PORT_SHELL)
-            )
+            yield Parent("shell", server, public.host, public.ports.get(public_addresses.AGENT, limits.PORT_SHELL))
         elif address != model.AUTO:
             yield Parent("shell", server, address, limits.PORT_SHELL)
 
@@ -189,9 +174,7 @@ def site_relays(expanded: expansion.Expanded, server: names.ServerName) -> tuple
     """Return the relays of this server's site, sorted by `order`."""
     server_place = placement_of(expanded.document, server)
     site = None if server_place is None else server_place.site
-    return tuple(
-        _parent_for_role(role) for role in roles_of_type(expanded, core_params.IC) if role.site == site
-    )
+    return tuple(_parent_for_role(role) for role in roles_of_type(expanded, core_params.IC) if role.site == site)
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
@@ -212,13 +195,9 @@ def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator
         yield from (agent for agent in reachable_agents(document, site, origin) if agent.server != server)
 
 
-def _ics(
-    expanded: expansion.Expanded, servers: tuple[names.ServerName, ...]
-) -> tuple[expansion.PlacedRole, ...]:
+def _ics(expanded: expansion.Expanded, servers: tuple[names.ServerName, ...]) -> tuple[expansion.PlacedRole, ...]:
     placed = (role for server in servers for role in expanded.by_server.get(server, ()))
-    return tuple(
-        sorted((role for role in placed if role.type == core_params.IC and role.enabled), key=_by_order)
-    )
+    return tuple(sorted((role for role in placed if role.type == core_params.IC and role.enabled), key=_by_order))
 
 
 def _parent_for_role(

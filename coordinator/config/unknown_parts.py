@@ -44,16 +44,12 @@ class UnknownParts(msgspec.Struct, frozen=True):
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 
 
-def find(
-    expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]
-) -> UnknownParts:
+def find(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]) -> UnknownParts:
     """Determine which parts of a document are uncertain because of earlier errors. `lost` holds the paths that
     could not be read.
     """
     document = expanded.document
-    unresolved = {
-        site for site, servers in document.structure.items() if _lists_undefined_roles(document, servers)
-    }
+    unresolved = {site for site, servers in document.structure.items() if _lists_undefined_roles(document, servers)}
     placed = set(itertools.chain.from_iterable(document.structure.values()))
     misnamed = {"roles"} if unresolved else set[str]()
     misnamed |= {"servers"} if placed - document.servers.keys() else set()
@@ -64,9 +60,7 @@ def find(
         sites = frozenset[str](
             (*unresolved, *_sites_with_untyped_roles(expanded), *_sites_with_unreadable_parts(expanded, lost))
         )
-    return UnknownParts(
-        tuple(lost), sites, frozenset(misnamed), _roles_with_misspelt_type(expanded, catalogue)
-    )
+    return UnknownParts(tuple(lost), sites, frozenset(misnamed), _roles_with_misspelt_type(expanded, catalogue))
 
 
 def _roles_with_misspelt_type(
@@ -89,14 +83,10 @@ def _lists_undefined_roles(
 
 def _sites_with_untyped_roles(expanded: expansion.Expanded) -> Iterator[str]:
     """Yield the sites whose set of role types is uncertain, because one of their roles has no type."""
-    return (
-        placed.site for placed in expanded.by_type.get(names.RoleTypeName(""), ()) if placed.site is not None
-    )
+    return (placed.site for placed in expanded.by_type.get(names.RoleTypeName(""), ()) if placed.site is not None)
 
 
-def _sites_with_unreadable_parts(
-    expanded: expansion.Expanded, lost: Sequence[findings.Path]
-) -> Iterator[str]:
+def _sites_with_unreadable_parts(expanded: expansion.Expanded, lost: Sequence[findings.Path]) -> Iterator[str]:
     for path in lost:
         section, name, field = (*map(str, path), "", "", "")[:3]
         if section == "structure":
@@ -106,9 +96,5 @@ def _sites_with_unreadable_parts(
         elif section == "roles" and name in expanded.roles:
             yield expanded.roles[names.RoleName(name)].site or ""
         elif section == "templates":
-            like = (
-                placed
-                for placed in expanded.roles.values()
-                if expanded.document.roles[placed.name].like == name
-            )
+            like = (placed for placed in expanded.roles.values() if expanded.document.roles[placed.name].like == name)
             yield from (placed.site or "" for placed in like)

@@ -85,9 +85,7 @@ class Matcher:
                 (
                     Owner(
                         one,
-                        names.ServerName(
-                            prefix.decode(errors="replace").split("/")[one.split("/").index("{server}")]
-                        ),
+                        names.ServerName(prefix.decode(errors="replace").split("/")[one.split("/").index("{server}")]),
                     )
                     for one, pattern in self._patterns.items()
                     if pattern.fullmatch(prefix)

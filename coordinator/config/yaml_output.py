@@ -16,7 +16,9 @@ _UNSEEN = (
     "\x00-\x08\x0b-\x1f\x7f-\xa0\xad\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff0-\uffff"
     "\U0010f900-\U0010f90f"
 )
-"""The characters that are written as escapes, because they are invisible or a YAML parser treats them as line breaks."""
+"""The characters that are written as escapes, because they are invisible or a YAML parser treats them as
+line breaks.
+"""
 _ESCAPED = re.compile(f'["\\\\\t\n{_UNSEEN}]')
 _NOT_IN_BLOCK = re.compile(f"[{_UNSEEN}]")
 _SHORT = {'"': '\\"', "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r"}

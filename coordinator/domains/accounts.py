@@ -250,9 +250,7 @@ def initial_admin_token(token: tokens.Token, wall: float, master: str) -> TokenR
     return TokenRecord(token.id, tokens.digest(token.text), FIRST_NAME, Rank.ADMINISTRATOR, wall, master)
 
 
-async def authenticate(
-    store: port.Store, text: str, wall: float, fallback: TokenRecord | None = None
-) -> Person:
+async def authenticate(store: port.Store, text: str, wall: float, fallback: TokenRecord | None = None) -> Person:
     """Return the account that a token belongs to. `fallback` is used only if the store contains no tokens at all.
     Raises `UnauthenticatedError` if the token is missing, unknown or expired.
     """
@@ -265,9 +263,7 @@ async def authenticate(
     if (item := await store.get(token_key(identifier))) is not None:
         record, person = _verify(text, item.value)
         return _account_if_unexpired(record, wall) if record.is_expired(wall) else person
-    return _account_if_unexpired(
-        _require_matching_token(text, await find_token(store, identifier, fallback)), wall
-    )
+    return _account_if_unexpired(_require_matching_token(text, await find_token(store, identifier, fallback)), wall)
 
 
 def authenticate_locally(replica: port.Replicated, text: str, wall: float) -> Person | None:
@@ -324,9 +320,7 @@ def _account_if_unexpired(record: TokenRecord, wall: float) -> Person:
     return record.person
 
 
-async def find_token(
-    store: port.Store, identifier: str, fallback: TokenRecord | None = None
-) -> TokenRecord | None:
+async def find_token(store: port.Store, identifier: str, fallback: TokenRecord | None = None) -> TokenRecord | None:
     """Return the token with this id, or None. `fallback` is returned if the store contains no tokens at all."""
     item = await store.get(token_key(identifier)) or await store.get(SSO_SESSIONS + identifier.encode())
     if item is not None:

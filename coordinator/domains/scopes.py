@@ -2,7 +2,8 @@
 
 A scope names an area of the API, and says whether the token may write (`rw`) or only read (`r`). An area is the
 part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
-the highest access role (rank) that the token may manage. The scope `deploy:NAME` names an application instead of an area.
+the highest access role (rank) that the token may manage. The scope `deploy:NAME` names an application instead of an
+area.
 
 A token without scopes has all rights of its access role; a token with scopes has only the rights that they list. The
 same restrictions apply to every token and account that the token creates, and to every password that it sets.
@@ -89,7 +90,10 @@ def parse(text: str) -> Scope:
         if _APPLICATION.fullmatch(rest) is None:
             raise errors.UsageError(
                 f"invalid scope {text[:80]!r}",
-                hint="name one application other than `default`, as in deploy:shop, and repeat the scope for each further one",
+                hint=(
+                    "name one application other than `default`, as in deploy:shop, and repeat the "
+                    "scope for each further one"
+                ),
             )
         return Scope(area, rest)
     prefix, _, access = rest.rpartition(":")
@@ -97,9 +101,7 @@ def parse(text: str) -> Scope:
         prefix, access = rest, ""
     if prefix in RANKED.get(area, ()) and access != READ:
         return Scope(area, prefix)
-    is_valid = (
-        _AREA.fullmatch(area) is not None and len(prefix.encode(errors="replace")) <= limits.STORE_KEY_BYTES
-    )
+    is_valid = _AREA.fullmatch(area) is not None and len(prefix.encode(errors="replace")) <= limits.STORE_KEY_BYTES
     if (
         not is_valid
         or (prefix and (area not in KEYED or prefix.startswith("/") != (area == "kv")))
@@ -107,7 +109,10 @@ def parse(text: str) -> Scope:
     ):
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
-            hint="write a scope such as cfg, cfg:r, kv:/kv/app/:rw, secrets:db/:rw, deploy:shop, people:operator, people:r or audit:r",
+            hint=(
+                "write a scope such as cfg, cfg:r, kv:/kv/app/:rw, secrets:db/:rw, deploy:shop, people:operator, "
+                "people:r or audit:r"
+            ),
         )
     return Scope(area, prefix, access != READ)
 
@@ -116,9 +121,7 @@ def can_access(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
     """Return whether a token with these scopes may read from an area of the API or, if `writes` is set, write to
     it. Operations on keys must also check each key with `can_access_key`.
     """
-    return has_all_role_rights(scopes) or any(
-        scope.area == area and (scope.writes or not writes) for scope in scopes
-    )
+    return has_all_role_rights(scopes) or any(scope.area == area and (scope.writes or not writes) for scope in scopes)
 
 
 def can_access_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:

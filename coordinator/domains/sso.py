@@ -61,15 +61,9 @@ class Settings(msgspec.Struct, frozen=True):
             return None
         highest = max(grant.rank for grant in grants)
         result = functools.reduce(_combine, (grant for grant in grants if grant.rank is highest))
-        lower = (
-            one for grant in grants if grant.rank < highest and grant.sites is None for one in grant.scopes
-        )
+        lower = (one for grant in grants if grant.rank < highest and grant.sites is None for one in grant.scopes)
         deploying = tuple(scope for scope in lower if scope.area == scopes.DEPLOY)
-        return (
-            _combine(result, Grant(highest, None, deploying))
-            if deploying and result.sites is None
-            else result
-        )
+        return _combine(result, Grant(highest, None, deploying)) if deploying and result.sites is None else result
 
 
 def _combine(first: Grant, second: Grant) -> Grant:

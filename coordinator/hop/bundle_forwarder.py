@@ -82,17 +82,13 @@ class BundleForwarder:
         """
         try:
             bundle = await self._read(INCOMING)
-            (self._root / INCOMING).replace(
-                self._root / CURRENT
-            )  # not in a thread, because `_step` may delete it
+            (self._root / INCOMING).replace(self._root / CURRENT)  # not in a thread, because `_step` may delete it
         except errors.TiercastError as error:
             return error.code, error.message.encode()
         except OSError as error:
             return errors.DamagedError.code, redaction.reason(error).encode()
         self._wake.set()
-        return "", msgspec.msgpack.encode(
-            msgspec.structs.replace(bundle, objects=(), bodies=(), secrets={}, keys=b"")
-        )
+        return "", msgspec.msgpack.encode(msgspec.structs.replace(bundle, objects=(), bodies=(), secrets={}, keys=b""))
 
     def answer(self, verb: str, request: bytes) -> bytes | None:
         """Use the imported bundle to answer a server's request for a secret, in place of the coordinator. Return
@@ -102,9 +98,7 @@ class BundleForwarder:
             return None
         try:
             cluster = self._receiver.current_intake().keyring.cluster
-            wanted, _signer = secret_transfer.verify_request(
-                cluster, join_messages.decode_relayed(request).body
-            )
+            wanted, _signer = secret_transfer.verify_request(cluster, join_messages.decode_relayed(request).body)
         except errors.TiercastError:
             return None
         return self.bundle.secrets.get(wanted.key)
@@ -163,9 +157,7 @@ class BundleForwarder:
         if rows != self._written:
             self._written = rows
             files = disk.DirectoryDisk(self._root)
-            await anyio.to_thread.run_sync(
-                files.write, ACKS + self._receiver.name, msgspec.msgpack.encode(rows)
-            )
+            await anyio.to_thread.run_sync(files.write, ACKS + self._receiver.name, msgspec.msgpack.encode(rows))
         if not (self._root / (JOBS + self._receiver.name)).exists():
             await self._save_job_reports(row.server for row in rows)
 

@@ -18,9 +18,7 @@ from coordinator.trust import authority, certificates, peers, tls
 class Credentials:
     """One server's TLS credentials, shared by all its connections."""
 
-    def __init__(
-        self, identity: authority.Identity, clock: effects.Clock, roots: Iterable[bytes] = ()
-    ) -> None:
+    def __init__(self, identity: authority.Identity, clock: effects.Clock, roots: Iterable[bytes] = ()) -> None:
         """Create the credentials. `roots` are the trusted CA certificates in PEM; the default is the identity's
         own CA.
         """

@@ -49,9 +49,7 @@ async def dial(
         timeout_s = handshake_timeout_s(connected)
         async with asyncio.timeout(max(timeout_s, limits.HANDSHAKE_S)):
             with resolver.track_handshake(connected):
-                await tls_transport.start(
-                    connected, client, connection, server_side=False, response_s=timeout_s
-                )
+                await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)
     except tls_transport.BusyError as error:
         raise BusyError(f"the server at {address}:{port} is too busy to accept another connection") from error
     except ssl.SSLCertVerificationError as error:
@@ -61,9 +59,7 @@ async def dial(
     except TimeoutError as error:
         raise errors.UnreachableError(f"{address}:{port} did not respond within {timeout_s:.1f} s") from error
     except OSError as error:
-        raise errors.UnreachableError(
-            f"{address}:{port} cannot be reached: {redaction.reason(error)}"
-        ) from error
+        raise errors.UnreachableError(f"{address}:{port} cannot be reached: {redaction.reason(error)}") from error
     return _raise_if_denied(connection)
 
 

@@ -25,9 +25,7 @@ from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
 PROGRESS_S = 0.5  # the shortest time between two checks for frames that arrive slowly
-POSTPONED_S = (
-    0.75  # a timer that is early by less than this is kept, because replacing it after every input costs more
-)
+POSTPONED_S = 0.75  # a timer that is early by less than this is kept, because replacing it after every input costs more
 
 _LOG = logs.Log("hop")
 
@@ -62,9 +60,7 @@ class BatchAckHandler(Protocol):
         """
         ...
 
-    def take_group(
-        self, shared: messages.AckState, parts: ack_batch.Parts, now: float
-    ) -> tuple[object, ...] | None:
+    def take_group(self, shared: messages.AckState, parts: ack_batch.Parts, now: float) -> tuple[object, ...] | None:
         """Handle a batch of acks that differ only in their per-server bytes. `shared` is the content that they have
         in common, and `parts` has the bytes of each server. Return None if there are no outputs and `deadline` is
         unchanged.
@@ -300,9 +296,7 @@ class Driver:
         now = self._now()
         if now >= self._progress_at:
             self._progress_at = now + PROGRESS_S
-            for link_id in [
-                connection.id for connection in self._links.values() if connection.is_receiving()
-            ]:
+            for link_id in [connection.id for connection in self._links.values() if connection.is_receiving()]:
                 self.feed(events.SlowFrameArriving(link_id))
 
     def _close_untrusted(self) -> None:
@@ -318,9 +312,7 @@ class Driver:
             if own is None or not isinstance(peer, peers.PeerIdentity) or own.counts(peer):
                 continue
             wait_s = self._env.random.uniform(0.0, WEED_S) if connection.id in self._dialled else 0.0
-            self._loop.call_later(
-                wait_s, connection.close, "the peer's certificate was issued by a retired CA"
-            )
+            self._loop.call_later(wait_s, connection.close, "the peer's certificate was issued by a retired CA")
 
     def opened(self, made: link.Link, dial_number: int | None) -> None:
         """Register a new connection and report it to the state machine."""

@@ -147,9 +147,7 @@ async def _read_request(reader: asyncio.StreamReader) -> bytes:
     """
     size = int.from_bytes(await reader.readexactly(join_messages.HEADER_BYTES), "big")
     if size > join_messages.REQUEST_BYTES:
-        raise errors.ProtocolError(
-            f"the join request is too large: {size} bytes (limit {join_messages.REQUEST_BYTES})"
-        )
+        raise errors.ProtocolError(f"the join request is too large: {size} bytes (limit {join_messages.REQUEST_BYTES})")
     body = await reader.readexactly(size)
     join_messages.decode_request(body)  # an invalid one is not relayed
     return body

@@ -259,9 +259,7 @@ class Link(asyncio.Protocol):
         """
         frames, size_bytes = self._progress
         self._progress = (self.counters.frames_in, self.counters.bytes_in)
-        return (
-            bool(self._buffer) and self.counters.frames_in == frames and self.counters.bytes_in > size_bytes
-        )
+        return bool(self._buffer) and self.counters.frames_in == frames and self.counters.bytes_in > size_bytes
 
     def authenticated(self, *, documents: bool = False) -> None:
         """Mark the peer as authorized, which allows the peer to send large frames.
@@ -377,9 +375,7 @@ class Link(asyncio.Protocol):
                     if self._taken > self._free:
                         self._pace()
                     return
-                if ack_frames := wire.split_ack_frames(
-                    data
-                ):  # a server that gets from `accepted` to `ready` quickly
+                if ack_frames := wire.split_ack_frames(data):  # a server that gets from `accepted` to `ready` quickly
                     for ack_frame in ack_frames:
                         self.data_received(ack_frame)
                     return
@@ -392,11 +388,7 @@ class Link(asyncio.Protocol):
             return
         self.counters.bytes_in += len(data)
         try:
-            if (
-                not self._buffer
-                and not self._resting
-                and (payload := wire.single_payload(data, self._limit_bytes))
-            ):
+            if not self._buffer and not self._resting and (payload := wire.single_payload(data, self._limit_bytes)):
                 self._take_frame(payload)  # the usual case
             else:
                 self._buffer += data
@@ -490,9 +482,7 @@ class Link(asyncio.Protocol):
     def _skip(self, unknown: wire.UnknownFrameError) -> None:
         self.counters.frames_skipped += 1
         if self.counters.frames_skipped == 1:
-            _LOG.info(
-                "skipped an unknown frame", link=self.id, peer=_peer_name(self.peer), reason=unknown.message
-            )
+            _LOG.info("skipped an unknown frame", link=self.id, peer=_peer_name(self.peer), reason=unknown.message)
 
     def _pace(self) -> None:
         """Pause reading from a peer that exceeds its rate limit. The peer's send buffers then fill up, and other
@@ -537,9 +527,7 @@ def _is_local(transport: asyncio.BaseTransport) -> bool:
     local_end, remote_end = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
     if not isinstance(local_end, tuple) or not isinstance(remote_end, tuple):
         return True
-    return bool(local_end[0] == remote_end[0]) or all(
-        str(end[0]).startswith("127.") for end in (local_end, remote_end)
-    )
+    return bool(local_end[0] == remote_end[0]) or all(str(end[0]).startswith("127.") for end in (local_end, remote_end))
 
 
 def send_to_all(links: Iterable[Link | None], data: bytes) -> int:

@@ -71,9 +71,7 @@ class ClientMachine:
             case events.Tick():
                 return self._filter_outputs((*self.asks.tick(now), *self.subscriber.handle(event, now)))
             case events.Disconnected(link):
-                return self._filter_outputs(
-                    (*self.asks.on_disconnect(link), *self.subscriber.handle(event, now))
-                )
+                return self._filter_outputs((*self.asks.on_disconnect(link), *self.subscriber.handle(event, now)))
             case _:
                 return self._filter_outputs(self.subscriber.handle(event, now))
 
@@ -133,8 +131,8 @@ def _accept_any_document(_body: bytes) -> object_verifier.Refusal | None:
 
 
 class Upstream:
-    """A client connection to the coordinator, which combines the `ClientMachine` state machine with its driver. An instance
-    must be created inside a running event loop.
+    """A client connection to the coordinator, which combines the `ClientMachine` state machine with its driver. An
+    instance must be created inside a running event loop.
     """
 
     def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:

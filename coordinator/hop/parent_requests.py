@@ -27,9 +27,7 @@ class PendingRequests:
         self._numbers = 0
         self._waiting: dict[int, tuple[asyncio.Future[tuple[str, bytes]], Callable[[], None]]] = {}
 
-    async def ask(
-        self, verb: str, data: bytes, on_done: Callable[[], None] = lambda: None
-    ) -> tuple[str, bytes]:
+    async def ask(self, verb: str, data: bytes, on_done: Callable[[], None] = lambda: None) -> tuple[str, bytes]:
         """Send a request to the coordinator, and return the response as (code, data). The code is empty on success.
         If a site relay on the route cannot reach the coordinator, the response comes from that relay instead.
 

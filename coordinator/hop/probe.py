@@ -40,9 +40,7 @@ async def listen(address: str, port: int, own: link.LocalCredentials) -> Listene
             )
         )
     except OSError as error:
-        raise errors.UnreachableError(
-            f"cannot listen on {address}:{port}: {redaction.reason(error)}"
-        ) from error
+        raise errors.UnreachableError(f"cannot listen on {address}:{port}: {redaction.reason(error)}") from error
 
 
 async def check_reachable(
@@ -61,9 +59,7 @@ async def check_reachable(
                 *place, ssl=own.client, server_hostname="", local_addr=source
             )
     except (OSError, TimeoutError) as error:
-        raise errors.UnreachableError(
-            f"{place[0]}:{place[1]} does not respond: {redaction.reason(error)}"
-        ) from error
+        raise errors.UnreachableError(f"{place[0]}:{place[1]} does not respond: {redaction.reason(error)}") from error
     try:
         peer = own.peer(writer.transport)
     finally:

@@ -76,9 +76,7 @@ class Resolver:
         self._routes[connected] = (host, address)
         return connected
 
-    async def _tunnel(
-        self, proxy: http_proxy.Proxy, host: str, port: int, local_address: str | None
-    ) -> socket.socket:
+    async def _tunnel(self, proxy: http_proxy.Proxy, host: str, port: int, local_address: str | None) -> socket.socket:
         loop, response = asyncio.get_running_loop(), http_proxy.Response()
         try:
             with contextlib.ExitStack() as on_failure:
@@ -125,9 +123,7 @@ class Resolver:
             raise answer
         known = (*verified, *earlier) if isinstance(answer, OSError) else (*answer, *verified)
         suspects = self._suspects.get(name, ())
-        return tuple(
-            sorted(dict.fromkeys(known), key=lambda one: suspects.index(one) if one in suspects else -1)
-        )
+        return tuple(sorted(dict.fromkeys(known), key=lambda one: suspects.index(one) if one in suspects else -1))
 
     async def _look_up(self, name: str) -> tuple[str, ...] | OSError:
         try:
@@ -138,9 +134,7 @@ class Resolver:
             _LOG.debug("cannot resolve a name", name=name, reason=redaction.reason(error))
             return error
         # The families take turns, because an IPv6 route often leads nowhere.
-        families = [
-            [str(one[4][0]) for one in found if (one[0] == found[0][0]) == first] for first in (True, False)
-        ]
+        families = [[str(one[4][0]) for one in found if (one[0] == found[0][0]) == first] for first in (True, False)]
         addresses = tuple(dict.fromkeys(filter(None, itertools.chain(*itertools.zip_longest(*families)))))
         if name in self._answers or len(self._answers) < NAMES:
             self._answers[name] = addresses

@@ -36,8 +36,8 @@ _LOG = logs.Log("hop")
 
 class UnauthenticatedHandler(Protocol):
     """A handler for clients that do not start with a TLS handshake, such as joining machines. This interface is
-    declared separately because its implementation, `enrollment.JoinEndpoint`, is too expensive to import in every worker
-    process.
+    declared separately because its implementation, `enrollment.JoinEndpoint`, is too expensive to import in every
+    worker process.
     """
 
     async def attend(self, connected: socket.socket, until: float) -> None:
@@ -143,9 +143,7 @@ class Server:
             try:
                 listener = _bind_unix_socket(self._path)
             except OSError as error:
-                _LOG.warning(
-                    "cannot recreate the socket file", path=self._path, reason=redaction.reason(error)
-                )
+                _LOG.warning("cannot recreate the socket file", path=self._path, reason=redaction.reason(error))
             else:
                 _LOG.warning("recreated the socket file after it was removed", path=self._path)
                 self._loop.remove_reader(self._listener.fileno())

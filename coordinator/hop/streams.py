@@ -152,9 +152,7 @@ async def read_preface(connected: socket.socket, service: Service) -> None:
         piece = await asyncio.get_running_loop().sock_recv(connected, len(service.preface) - len(data))
         data += piece
         if not piece or not service.preface.startswith(data):
-            raise errors.ProtocolError(
-                "the client sent neither a TLS handshake nor a request for a known service"
-            )
+            raise errors.ProtocolError("the client sent neither a TLS handshake nor a request for a known service")
 
 
 async def accept_tls(
@@ -184,9 +182,7 @@ async def accept(
 
 
 @contextlib.asynccontextmanager
-async def open_socket(
-    address: Address, service: Service, local_address: str | None
-) -> AsyncIterator[socket.socket]:
+async def open_socket(address: Address, service: Service, local_address: str | None) -> AsyncIterator[socket.socket]:
     """Connect to a service and send its preface. The caller performs the TLS handshake inside the block, within the
     same timeout. Raises `UnreachableError` if the connection or the handshake fails.
     """
@@ -194,9 +190,7 @@ async def open_socket(
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S) as timeout:
             connected = await resolver.connect(*address, local_address)
             try:
-                timeout.reschedule(
-                    asyncio.get_running_loop().time() + dial_link.handshake_timeout_s(connected)
-                )
+                timeout.reschedule(asyncio.get_running_loop().time() + dial_link.handshake_timeout_s(connected))
                 await asyncio.get_running_loop().sock_sendall(connected, service.preface)
             except BaseException:
                 connected.close()
@@ -234,9 +228,7 @@ def authorize(
     In addition, its certificate must not have expired, and it must be assigned to a site unless `may_be_unassigned`
     is set. Raises `NotAllowedError` if the client is not authorized.
     """
-    situation = authorization.AuthorizationContext(
-        content, signing.Keyring(peer.cluster, content.trust.content), None
-    )
+    situation = authorization.AuthorizationContext(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(
         messages.GREETING,
         peer.cluster,

@@ -61,9 +61,7 @@ async def start(  # noqa: PLR0913 the options are passed by name
     loop = asyncio.get_running_loop()
     # asyncio omits this option for a socket that was created without a protocol number.
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    transport = _Transport(
-        tls_session.Session(context, server_side=server_side), protocol, connected, response_s
-    )
+    transport = _Transport(tls_session.Session(context, server_side=server_side), protocol, connected, response_s)
     transport.may_reject, transport.close_s = may_reject, close_s
     try:
         await loop.connect_accepted_socket(lambda: transport, connected)
@@ -116,7 +114,8 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
     """
 
     __slots__ = (
-        "_above", "_below", "_closing", "_has_sent", "_is_connected", "_problem", "_queued", "_response_s", "_session", "_socket",
+        "_above", "_below", "_closing", "_has_sent", "_is_connected", "_problem", "_queued", "_response_s", "_session",
+        "_socket",
         "_timer", "_turns", "close_s", "handshake", "may_reject",
     )  # fmt: skip
 

@@ -24,9 +24,7 @@ _LOG = logs.Log("servershell.failover")
 Respond = Callable[[names.ServerId, bytes], Awaitable[bytes]]
 
 
-async def connect(
-    contact: records.Contact, own: link.LocalCredentials, local_address: str | None
-) -> streams.Stream:
+async def connect(contact: records.Contact, own: link.LocalCredentials, local_address: str | None) -> streams.Stream:
     """Connect to another server that votes on failovers. On failure, raises one of the exception types in
     `PROBLEMS`.
     """

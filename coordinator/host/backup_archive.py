@@ -107,9 +107,7 @@ class Reader:
         while len(self._pending) < length:
             chunk = next(self._chunks, None)
             if chunk is None:
-                raise errors.DamagedError(
-                    "the archive is damaged: it has fewer parts than its manifest lists"
-                )
+                raise errors.DamagedError("the archive is damaged: it has fewer parts than its manifest lists")
             self._pending += chunk
             if self._size_bytes:  # a pipe has no size
                 self._progress(self._file.tell(), self._size_bytes)

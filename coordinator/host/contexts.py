@@ -130,9 +130,7 @@ def write(place: pathlib.Path, contexts: Contexts) -> None:
     change(place, lambda _known: contexts)
 
 
-def write_context(
-    place: pathlib.Path, name: str, server: str | Sequence[str], ca_pem: bytes, token: str
-) -> None:
+def write_context(place: pathlib.Path, name: str, server: str | Sequence[str], ca_pem: bytes, token: str) -> None:
     """Save a context under `name`, replacing any context of that name, and make it the current context. Raises
     `UsageError` or `OSError` if the contexts file cannot be updated.
     """
@@ -191,9 +189,7 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
     """
     end = time.monotonic() + WAIT_S
     while True:
-        is_read_only = real.exists() and not os.access(
-            real, os.W_OK
-        )  # write-protected; replacing it still works
+        is_read_only = real.exists() and not os.access(real, os.W_OK)  # write-protected; replacing it still works
         flags = (os.O_RDONLY if is_read_only else os.O_RDWR) | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(real, flags, 0o600)
         try:

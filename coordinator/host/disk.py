@@ -157,9 +157,7 @@ def _remove_temporary(directory: int, name: str) -> None:
 
 
 def _write_durably(directory: int, name: str, data: bytes) -> None:
-    with contextlib.suppress(
-        FileNotFoundError
-    ):  # a leftover of a crash may be a link or have other permissions
+    with contextlib.suppress(FileNotFoundError):  # a leftover of a crash may be a link or have other permissions
         os.unlink(name, dir_fd=directory)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     try:

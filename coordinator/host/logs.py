@@ -25,9 +25,7 @@ from coordinator.support import redaction
 
 ROOT = "tiercast"
 VALUE_CHARACTERS = 1_000
-FLOOD_LINES = (
-    100  # lines of one phrase in a window; 1,000 children may cause more, and a person reads no more
-)
+FLOOD_LINES = 100  # lines of one phrase in a window; 1,000 children may cause more, and a person reads no more
 FLOOD_WINDOW_S = 10.0
 _SECRET_WORDS = re.compile("secret|token|password|private|authorization")
 _FACTS = "facts"
@@ -73,9 +71,7 @@ class Log:
         """Log an error together with the stack of an exception that was caught elsewhere."""
         self._write(logging.ERROR, phrase, facts, error)
 
-    def _write(
-        self, level: int, phrase: str, facts: dict[str, Fact], error: BaseException | None = None
-    ) -> None:
+    def _write(self, level: int, phrase: str, facts: dict[str, Fact], error: BaseException | None = None) -> None:
         if self._logger.isEnabledFor(level):
             logger, failure = (
                 self._logger,
@@ -191,9 +187,7 @@ def configure(
 
 
 def _text(record: logging.LogRecord) -> str:
-    facts = "".join(
-        f" {key}={_escape_controls(_redact(key, value))}" for key, value in _extra_fields(record).items()
-    )
+    facts = "".join(f" {key}={_escape_controls(_redact(key, value))}" for key, value in _extra_fields(record).items())
     return (
         f"{_record_message(record)}{facts}\n{_stack(record)}"
         if record.exc_info

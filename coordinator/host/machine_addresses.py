@@ -20,9 +20,7 @@ def ipv4() -> tuple[str, ...]:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         size_bytes = _LIST.unpack(fcntl.ioctl(probe, _SIOCGIFCONF, _LIST.pack(0, 0)))[0]
         buffer = array.array("B", bytes(size_bytes))
-        size_bytes = _LIST.unpack(
-            fcntl.ioctl(probe, _SIOCGIFCONF, _LIST.pack(size_bytes, buffer.buffer_info()[0]))
-        )[0]
+        size_bytes = _LIST.unpack(fcntl.ioctl(probe, _SIOCGIFCONF, _LIST.pack(size_bytes, buffer.buffer_info()[0])))[0]
     entries = (buffer[start : start + _ENTRY_BYTES] for start in range(0, size_bytes, _ENTRY_BYTES))
     addresses = dict.fromkeys(ipaddress.IPv4Address(entry[_ADDRESS].tobytes()) for entry in entries)
     return tuple(str(one) for one in addresses if not (one.is_loopback or one.is_link_local))
@@ -33,9 +31,7 @@ def ipv6() -> tuple[str, ...]:
     try:
         rows = [
             line.split()
-            for line in pathlib.Path("/proc/net/if_inet6")
-            .read_text(encoding="utf-8", errors="replace")
-            .splitlines()
+            for line in pathlib.Path("/proc/net/if_inet6").read_text(encoding="utf-8", errors="replace").splitlines()
         ]
     except FileNotFoundError:  # IPv6 is disabled
         return ()
@@ -50,9 +46,7 @@ def ipv6() -> tuple[str, ...]:
 def can_listen_on(address: str) -> bool:
     """Return whether a process on this machine can listen on an IP address."""
     try:
-        with socket.socket(
-            socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM
-        ) as probe:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
             probe.bind((address, 0))
     except OSError as problem:
         return problem.errno not in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}

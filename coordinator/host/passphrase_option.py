@@ -31,9 +31,7 @@ def _to_stderr(text: str) -> None:
     click.echo(text, err=True)
 
 
-def read(
-    file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], None] = _to_stderr
-) -> tuple[str, ...]:
+def read(file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], None] = _to_stderr) -> tuple[str, ...]:
     """Read the passphrase from `file` or from a prompt. For a `new` backup, return only the passphrase itself. For
     an existing backup, return every variant of the passphrase that may decrypt it, in the order in which to try
     them.
@@ -74,7 +72,5 @@ def _first_line(stream: BinaryIO, source: str, warn: Callable[[str], None], *, n
             )
         warn(f"warning: {problem}; if that line opens the backup, anyone who guesses it can read the backup")
     elif has_more and new:
-        warn(
-            "warning: only the first line of the passphrase file is the passphrase; the other lines are ignored"
-        )
+        warn("warning: only the first line of the passphrase file is the passphrase; the other lines are ignored")
     return secret_input.possible_decodings(line, source, new=new)

@@ -11,9 +11,7 @@ import textwrap
 from coordinator import errors
 from coordinator.support import decoding
 
-_CERTIFICATES = re.compile(
-    r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----\n?", re.DOTALL
-)
+_CERTIFICATES = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----\n?", re.DOTALL)
 _DER = b"\x30\x82"  # a DER sequence of 256 bytes or more
 
 

@@ -13,9 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import types
 from coordinator import errors
 from coordinator.support import decoding
 
-_KEY = re.compile(
-    r"-----BEGIN (?:[A-Z0-9]+ )*PRIVATE KEY-----.*?-----END (?:[A-Z0-9]+ )*PRIVATE KEY-----", re.DOTALL
-)
+_KEY = re.compile(r"-----BEGIN (?:[A-Z0-9]+ )*PRIVATE KEY-----.*?-----END (?:[A-Z0-9]+ )*PRIVATE KEY-----", re.DOTALL)
 _DER = b"\x30"
 
 
@@ -41,9 +39,7 @@ def _load_key(data: bytes) -> types.PrivateKeyTypes:
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
     match = _KEY.search(text)
     if match is None:
-        raise errors.UsageError(
-            "the file contains no private key", hint="specify the key file with --store-key"
-        )
+        raise errors.UsageError("the file contains no private key", hint="specify the key file with --store-key")
     return serialization.load_pem_private_key(match.group().encode(), None)
 
 
@@ -55,7 +51,5 @@ def matches_certificate(key_pem: str, cert_pem: str) -> bool:
         certificate = x509.load_pem_x509_certificate(cert_pem.encode())
         public = certificate.public_key()
     except (ValueError, exceptions.UnsupportedAlgorithm):
-        raise errors.UsageError(
-            "the certificate is damaged, or its public key is of an unsupported type"
-        ) from None
+        raise errors.UsageError("the certificate is damaged, or its public key is of an unsupported type") from None
     return serialization.load_pem_private_key(key_pem.encode(), None).public_key() == public

@@ -46,9 +46,7 @@ def stat(pid: int | str) -> Stat | None:
         return None
     # The command name may hold spaces and brackets; what follows its last bracket is plain.
     fields = text[text.rindex(b")") + 2 :].split()
-    return Stat(
-        int(text.split(b" ", 1)[0]), fields[0].decode(), int(fields[1]), int(fields[3]), int(fields[19])
-    )
+    return Stat(int(text.split(b" ", 1)[0]), fields[0].decode(), int(fields[1]), int(fields[3]), int(fields[19]))
 
 
 def memory_bytes(pid: int, page_bytes: int) -> int | None:

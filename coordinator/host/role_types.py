@@ -63,9 +63,7 @@ def load_from(
 def with_builtin_job(catalogue: role.Catalogue) -> role.Catalogue:
     """Add `builtin:job`, which a server must be able to run even if it lacks the package that hides `job`."""
     return (
-        {references.BUILTIN_JOB: catalogue[references.JOB], **catalogue}
-        if references.JOB in catalogue
-        else catalogue
+        {references.BUILTIN_JOB: catalogue[references.JOB], **catalogue} if references.JOB in catalogue else catalogue
     )
 
 

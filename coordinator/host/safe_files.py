@@ -1,9 +1,9 @@
 """Works on files in directories that a program can write, without lending the program the rights of root.
 
-A path is opened one name at a time, and the kernel never follows a link. All further work goes through the descriptor of
-the directory, so a name that is replaced meanwhile cannot redirect it. `state_dir` is a directory that no program can
-replace, such as a role's state directory. The path to `state_dir` is the administrator's, and may contain any link. A path
-outside `state_dir` is opened from `/`.
+A path is opened one name at a time, and the kernel never follows a link. All further work goes through the descriptor
+of the directory, so a name that is replaced meanwhile cannot redirect it. `state_dir` is a directory that no program
+can replace, such as a role's state directory. The path to `state_dir` is the administrator's, and may contain any link.
+A path outside `state_dir` is opened from `/`.
 
 A link is a *program's link* if the link or its directory belongs to a user other than root and this process's user.
 
@@ -51,7 +51,9 @@ class SymlinkPolicy(enum.Enum):
     OWNED = enum.auto()
     """A program's link must lead to something that its user owns."""
     READABLE = enum.auto()
-    """A program's link must lead to something that its user may read. This is enough for an operation that only reads."""
+    """A program's link must lead to something that its user may read. This is enough for an operation that
+    only reads.
+    """
     ROOTS = enum.auto()
     """Like `OWNED`, but the link itself must belong to root, so that no program can have created it."""
 
@@ -108,11 +110,7 @@ class Folder:
         with _closing(os.open(name, _HANDLE, dir_fd=self.descriptor)) as handle:
             status, owner = os.fstat(handle), os.fstat(self.descriptor).st_uid
             is_private = is_less_privileged(owner) and not _permits(status, owner, _READ)
-            if (
-                is_private
-                and stat.S_ISREG(status.st_mode)
-                and not self._has_no_other_hard_links(name, status)
-            ):
+            if is_private and stat.S_ISREG(status.st_mode) and not self._has_no_other_hard_links(name, status):
                 raise UnsafePathError(f"{self.path / name} is a hard link to a file of another user")
             return _open_regular(handle, status, self.path / name)
 
@@ -215,9 +213,7 @@ class Folder:
                 paths.append(folder.path / name)
                 is_complete = status.st_uid == former and len(paths) >= status.st_nlink
                 if (
-                    is_complete
-                    or stat.S_ISDIR(status.st_mode)
-                    or folder._has_no_other_hard_links(name, status)  # noqa: SLF001 same class
+                    is_complete or stat.S_ISDIR(status.st_mode) or folder._has_no_other_hard_links(name, status)  # noqa: SLF001 same class
                 ):
                     syscalls.change_owner(handle, user, group)
                     del skipped[status.st_dev, status.st_ino]
@@ -245,7 +241,9 @@ def open_folder(
     *,
     create: bool = False,
 ) -> Folder:
-    """Open a directory, and with `create` also create what is missing up to `state_dir`. Raises `OSError` on failure."""
+    """Open a directory, and with `create` also create what is missing up to `state_dir`. Raises `OSError`
+    on failure.
+    """
     try:
         with _resolve(path, state_dir, links) as (handle, status):
             if not stat.S_ISDIR(status.st_mode):
@@ -324,9 +322,7 @@ def _resolve(
 ) -> Iterator[tuple[int, os.stat_result]]:
     """Yield an O_PATH descriptor and the status of what `path` leads to."""
     is_below = state_dir is not None and path.parts[: len(state_dir.parts)] == state_dir.parts
-    start, names = (
-        (str(state_dir), path.parts[len(state_dir.parts) :]) if state_dir and is_below else (".", path.parts)
-    )
+    start, names = (str(state_dir), path.parts[len(state_dir.parts) :]) if state_dir and is_below else (".", path.parts)
     pending, followed = list(reversed(names)), 0
     users = set(filter(is_less_privileged, [user]))
     handle = os.open("/" if start == "." and path.is_absolute() else start, os.O_PATH | os.O_CLOEXEC)
@@ -363,9 +359,7 @@ def _resolve(
 
 def _check_access(path: pathlib.Path, status: os.stat_result, users: Collection[int], access: int) -> None:
     if not all(_permits(status, user, access) for user in users):
-        raise LinkAccessDeniedError(
-            f"{path} leads through a program's link to files that are closed to its user"
-        )
+        raise LinkAccessDeniedError(f"{path} leads through a program's link to files that are closed to its user")
 
 
 def _permits(status: os.stat_result, user: int, access: int) -> bool:

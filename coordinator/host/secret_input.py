@@ -102,7 +102,10 @@ def possible_decodings(data: bytes, source: str, *, new: bool) -> tuple[str, ...
 def whitespace_warning(secret: str) -> str:
     """Return a warning about whitespace that is easy to miss when typing the secret, or an empty string."""
     if secret != secret.strip() or any(item.isspace() and item != " " for item in secret):
-        return "the text begins or ends with whitespace, or contains whitespace other than spaces; you will have to type that whitespace too"
+        return (
+            "the text begins or ends with whitespace, or contains whitespace other than spaces; you will have to type "
+            "that whitespace too"
+        )
     return ""
 
 

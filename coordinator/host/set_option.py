@@ -5,9 +5,7 @@ from collections.abc import Sequence
 import click
 
 
-def _parse_assignments(
-    _context: click.Context, _option: click.Parameter, words: Sequence[str]
-) -> dict[str, str]:
+def _parse_assignments(_context: click.Context, _option: click.Parameter, words: Sequence[str]) -> dict[str, str]:
     values: dict[str, str] = {}
     for word in words:
         name, equals, value = word.partition("=")

@@ -50,11 +50,7 @@ def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None 
     """
     fields = Settings.__struct_fields__
     result = {field: variable(environment, PREFIX + field.upper()) for field in fields}
-    result = {
-        field: value.lower() if field.startswith("log_") else value
-        for field, value in result.items()
-        if value
-    }
+    result = {field: value.lower() if field.startswith("log_") else value for field, value in result.items() if value}
     result |= {name: value for name, value in (flags or {}).items() if value is not None}
     try:
         return msgspec.convert(result, Settings)

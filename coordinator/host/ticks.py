@@ -37,9 +37,7 @@ async def wait(wake: anyio.Event, timeout_s: float) -> None:
         timer.cancel()
 
 
-async def poll_until(
-    is_due: Callable[[], object], interval_s: float, wake: anyio.Event | None = None
-) -> None:
+async def poll_until(is_due: Callable[[], object], interval_s: float, wake: anyio.Event | None = None) -> None:
     """Call `is_due` at every multiple of `interval_s`, and return when its result is true or when `wake` is set."""
     event = wake or anyio.Event()
     with poll_in_background(is_due, interval_s, event.set):
@@ -52,9 +50,7 @@ async def repeat(action: Callable[[], None], interval_s: float) -> None:
 
 
 @contextlib.contextmanager
-def poll_in_background(
-    is_due: Callable[[], object], interval_s: float, end: Callable[[], None]
-) -> Iterator[None]:
+def poll_in_background(is_due: Callable[[], object], interval_s: float, end: Callable[[], None]) -> Iterator[None]:
     """While the block runs, call `is_due` at every multiple of `interval_s`. When its result is true, call `end`,
     which must end the block. An exception from `is_due` also ends the block, and is then raised.
     """

@@ -29,8 +29,6 @@ class Rate:
             return ""
         bytes_per_s = (done - before) / (now - began)
         left = (
-            f", {durations.format_duration(max(1, round((total - done) / bytes_per_s)))} left"
-            if done < total
-            else ""
+            f", {durations.format_duration(max(1, round((total - done) / bytes_per_s)))} left" if done < total else ""
         )
         return f"{units.format_size(round(bytes_per_s))}/s{left}"

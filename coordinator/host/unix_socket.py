@@ -57,9 +57,7 @@ async def serve(
         async with anyio.create_task_group() as connections:
             while True:
                 async with listener, anyio.create_task_group() as listening:
-                    listening.start_soon(
-                        listener.serve, functools.partial(_attend_safely, attend), connections
-                    )
+                    listening.start_soon(listener.serve, functools.partial(_attend_safely, attend), connections)
                     fresh = await _recreate_when_removed(path, mode, on_problem)
                     listening.cancel_scope.cancel()
                 listener = fresh
@@ -103,9 +101,7 @@ async def _listen(path: str, mode: int) -> anyio.abc.SocketListener:
     return await anyio.create_unix_listener(path, mode=mode, backlog=limits.LISTEN_BACKLOG)
 
 
-async def _recreate_when_removed(
-    path: str, mode: int, on_problem: Callable[[str], None]
-) -> anyio.abc.SocketListener:
+async def _recreate_when_removed(path: str, mode: int, on_problem: Callable[[str], None]) -> anyio.abc.SocketListener:
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:

@@ -72,9 +72,7 @@ def _append_keys(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _
     """Return the edit that appends the keys of `new` to a YAML mapping, after its existing keys."""
     if node.flow_style:
         offset = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
-        items = ", ".join(
-            f"{_format_inline_value(name)}: {_format_inline_value(value)}" for name, value in new.items()
-        )
+        items = ", ".join(f"{_format_inline_value(name)}: {_format_inline_value(value)}" for name, value in new.items())
         return offset, offset, f", {items}" if node.value else items
     offset = _content_end_offset(node)
     if text[offset - 1] != "\n":
@@ -98,9 +96,7 @@ def _format_block_mapping(new: Mapping[str, Any], column: int) -> str:
     lines = []
     for name, value in new.items():
         if isinstance(value, Mapping) and value:
-            lines.append(
-                f"{' ' * column}{_format_inline_value(name)}:\n{_format_block_mapping(value, column + 2)}"
-            )
+            lines.append(f"{' ' * column}{_format_inline_value(name)}:\n{_format_block_mapping(value, column + 2)}")
         else:
             lines.append(f"{' ' * column}{_format_inline_value(name)}: {_format_inline_value(value)}\n")
     return "".join(lines)

@@ -103,7 +103,10 @@ async def _missing_grant_error(
     else:
         revision, owners = release.first_version.revision, release.applications
         option = f"--app {owners[0]}" if len(owners) == 1 else f"--revision {revision}"
-        hint = f"wait for its rollout, or ask an administrator to start it now with `tiercast rollout resume {option} --now`"
+        hint = (
+            "wait for its rollout, or ask an administrator to start it now with `tiercast rollout "
+            f"resume {option} --now`"
+        )
     name = min(coming.intersection(missing))
     return deploy_rules.refusal(
         named, f"the grant for {name} is in revision {revision}, which has not become active yet", hint
@@ -141,10 +144,10 @@ def _check_names(granted: frozenset[str], names: Iterable[str]) -> None:
             raise deploy_rules.refusal(granted, f"the name {name[:_SHOWN]!r} does not begin with {prefixes}")
 
 
-async def _check_no_sso_secret(
-    ctx: context.RequestContext, granted: frozenset[str], names: tuple[str, ...]
-) -> None:
-    """The document does not name the client secret of single sign-on, so a grant cannot keep it out of a team's prefix."""
+async def _check_no_sso_secret(ctx: context.RequestContext, granted: frozenset[str], names: tuple[str, ...]) -> None:
+    """The document does not name the client secret of single sign-on, so a grant cannot keep it out of a
+    team's prefix.
+    """
     settings = await sso.load(ctx.store)
     if settings is not None and settings.secret_name in names:
         raise deploy_rules.refusal(granted, f"{settings.secret_name} is the client secret of single sign-on")

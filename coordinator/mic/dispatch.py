@@ -17,9 +17,7 @@ from coordinator.mic.upgrades import installs
 from coordinator.support import redaction
 
 MOST = 2**63  # the largest number that store and links can encode
-SEARCHED_BYTES = (
-    4096  # in a body up to this size, a search for digits is faster than a walk through the request
-)
+SEARCHED_BYTES = 4096  # in a body up to this size, a search for digits is faster than a walk through the request
 _DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)  # several times faster than a regular expression
 _LONG_NUMBER = b"0" * 19
 
@@ -61,9 +59,7 @@ def decode(body: bytes, kind: type[_Request]) -> _Request:
         raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
     is_suspect = len(body) > SEARCHED_BYTES or _LONG_NUMBER in body.translate(_DIGITS_TO_ZERO)
     if is_suspect and not all(-MOST <= number < MOST for number in _numbers(request)):
-        raise errors.UsageError(
-            "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
-        )
+        raise errors.UsageError("a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}")
     return request
 
 

@@ -20,9 +20,7 @@ from coordinator.propagation.transfer import encoding
 COME_BACK_S = limits.SILENT_S  # children of a MIC that has ended dial again within two seconds
 POLL_INTERVAL_S = 0.02
 
-_MOVES = errors.NoCoordinatorError(
-    "the coordinator is moving to another server", hint="try again in a few seconds"
-)
+_MOVES = errors.NoCoordinatorError("the coordinator is moving to another server", hint="try again in a few seconds")
 
 
 class HandoverServer:

@@ -182,9 +182,7 @@ class Mic:
         """
         self.ctx.attach(act)
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
-        self.ctx.convergence.seen(
-            last_seen.load_states(self.ctx), now, wall, self.ctx.deps.previous_leader_until
-        )
+        self.ctx.convergence.seen(last_seen.load_states(self.ctx), now, wall, self.ctx.deps.previous_leader_until)
 
     def perform(self, output: object) -> None:
         """Handle an output of the propagation state machine that the connection driver does not handle itself, such
@@ -230,15 +228,9 @@ class Mic:
         standbys, watcher = active_roles.ActiveRoles(self.ctx), last_seen.Watcher(self.ctx)
         return (
             *CONTROLLERS,
-            controllers.Controller(
-                "last seen", watcher.reconcile, wakes_on_change=True, wakes_on_progress=True
-            ),
-            controllers.Controller(
-                "standbys", functools.partial(standbys.reconcile, tasks), wakes_on_change=True
-            ),
-            controllers.Controller(
-                "problems", functools.partial(notifying.reconcile, tasks), needs_writable=False
-            ),
+            controllers.Controller("last seen", watcher.reconcile, wakes_on_change=True, wakes_on_progress=True),
+            controllers.Controller("standbys", functools.partial(standbys.reconcile, tasks), wakes_on_change=True),
+            controllers.Controller("problems", functools.partial(notifying.reconcile, tasks), needs_writable=False),
             controllers.Controller("followers", followers.Followers(self.ctx, standbys).reconcile),
         )
 
@@ -247,9 +239,7 @@ class Mic:
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
         items = self.ctx.master.publisher.disconnect_all("this coordinator is no longer the leader", AGAIN_S)
-        self.ctx.dispatch_outputs(
-            tuple(output for output in items if isinstance(output, events.Send | events.Close))
-        )
+        self.ctx.dispatch_outputs(tuple(output for output in items if isinstance(output, events.Send | events.Close)))
 
     # --- periodic tasks -------------------------------------------------------------------------------------------
 
@@ -304,9 +294,7 @@ class Mic:
         try:
             await enroll.readmit(self.ctx, admission)
         except errors.TiercastError as problem:
-            _LOG.warning(
-                "could not renew the membership record", server=admission.server_id, reason=problem.message
-            )
+            _LOG.warning("could not renew the membership record", server=admission.server_id, reason=problem.message)
 
     # --- requests -------------------------------------------------------------------------------------------------
 
@@ -339,9 +327,7 @@ class Mic:
             return errors.TiercastError.code, b""
         return "", operations.KV_WRITE.encode_response(written)
 
-    async def _handle_role_request(
-        self, verb: str, child: children.Child | None, data: bytes
-    ) -> tuple[str, bytes]:
+    async def _handle_role_request(self, verb: str, child: children.Child | None, data: bytes) -> tuple[str, bytes]:
         """Respond to a web role or a domain centre. The caller is authenticated by its connection."""
         try:
             if verb == operations.WS_CERTIFICATE.name:
@@ -356,9 +342,7 @@ class Mic:
     ) -> tuple[str, bytes]:
         """Handle one request, and return the error code and the JSON response. This never raises."""
         try:
-            return "", msgspec.json.encode(
-                await self._handle(verb, over, data, entry or document_pair.RequestOrigin())
-            )
+            return "", msgspec.json.encode(await self._handle(verb, over, data, entry or document_pair.RequestOrigin()))
         except errors.TiercastError as error:
             problem = drafts.problem(error)
         except Exception as error:  # noqa: BLE001 one bad request must not end MIC
@@ -416,9 +400,7 @@ class Mic:
             route = permissions.route(verb, over)
             mutates = route.mutates and not route.frequent
             if permissions.minimum_rank(route) is not None:
-                caller = await self._reception.authenticate(
-                    caller, call.token, certified, is_ordered=is_ordered
-                )
+                caller = await self._reception.authenticate(caller, call.token, certified, is_ordered=is_ordered)
             if mutates and not route.secret:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain, admits_teams=True)
@@ -432,9 +414,7 @@ class Mic:
             raise
         return answer
 
-    async def _handle_self_authenticated(
-        self, verb: permissions.SignedOperation, data: bytes
-    ) -> msgspec.Struct:
+    async def _handle_self_authenticated(self, verb: permissions.SignedOperation, data: bytes) -> msgspec.Struct:
         """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited
         without a user name.
         """
@@ -453,6 +433,4 @@ def _entry(child: children.Child | None) -> document_pair.RequestOrigin:
     """
     if child is None or child.hello.kind is not messages.ChildKind.WS:
         return document_pair.RequestOrigin()
-    return document_pair.RequestOrigin(
-        document_pair.EntryRole(child.admit.server, names.RoleName(child.hello.name))
-    )
+    return document_pair.RequestOrigin(document_pair.EntryRole(child.admit.server, names.RoleName(child.hello.name)))

@@ -67,9 +67,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
             assert first is not None
             await _write_first_revision(leader, memory.seed, first, means.clock.wall())
             _LOG.info("seed taken", version=str(first.version))
-        stored_state = await state.load(
-            store, means.cluster
-        )  # the previous leader may have written until just now
+        stored_state = await state.load(store, means.cluster)  # the previous leader may have written until just now
         assert stored_state is not None
         await _record_high_water_mark(memory.mark, stored_state.content, leader)
         ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
@@ -89,10 +87,7 @@ async def _cache_previous_documents(ctx: context.RequestContext) -> None:
     """
     target = ctx.state.content.target
     for pointer in () if target is None else effective.other_revisions(target.content):
-        if (
-            pointer.revision < ctx.state.version.revision
-            and (body := await ctx.body(pointer.revision)) is not None
-        ):
+        if pointer.revision < ctx.state.version.revision and (body := await ctx.body(pointer.revision)) is not None:
             ctx.bodies.add(pointer.digest, body)
 
 
@@ -110,7 +105,8 @@ async def _record_high_water_mark(
         if not errors.lacking(problem):
             raise
         raise errors.NoSpaceError(
-            f"the coordinator cannot record the latest revision on its disk, so it does not become the leader: {redaction.reason(problem)}",
+            "the coordinator cannot record the latest revision on its disk, so it does not become the leader: "
+            f"{redaction.reason(problem)}",
             hint="free some space or make the disk writable; the coordinator retries automatically",
         ) from problem
 
@@ -146,9 +142,7 @@ def _open_read_only(
     """
     _LOG.error("needs recovery", reason=reason)
     known = memory.ledger
-    if known is not None and (
-        stored_state is None or known.numbers.target > stored_state.content.numbers.target
-    ):
+    if known is not None and (stored_state is None or known.numbers.target > stored_state.content.numbers.target):
         stored_state = state.from_content(known, memory.ledger_body)
     if stored_state is None and memory.seed is not None:
         content = bootstrap.verify_seed(memory.seed, deps.cluster)
@@ -187,8 +181,5 @@ async def _write_first_revision(
         commands.put(keys.rollout(rollout.id), records.encode(rollout)),
         *chunks.chunk_write_operations(keys.document_body_prefix(content.digest), first.body),
     ]
-    puts += [
-        commands.put(keys.admission(server), admission.raw)
-        for server, admission in content.admissions.items()
-    ]
+    puts += [commands.put(keys.admission(server), admission.raw) for server, admission in content.admissions.items()]
     await leader.commit(puts, (commands.compare_absent(keys.TARGET),))

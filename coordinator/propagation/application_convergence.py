@@ -1,4 +1,5 @@
-"""Tracks the progress of the servers for single applications, besides their progress as a whole. The module does no I/O.
+"""Tracks the progress of the servers for single applications, besides their progress as a whole. The module does no
+I/O.
 
 The progress of some applications is an ordinary `Convergence`, which receives the part of each ack that describes those
 applications. It exists only while somebody reads it, so an application without a release costs nothing.
@@ -43,8 +44,7 @@ class Convergence(convergence.Convergence):
         part.activated, part.converged_at = self.activated, self.converged_at
         for server, facts in self.facts.items():
             ack, before = (
-                one and by_application.ack_for_applications(one, applications)
-                for one in (facts.ack, facts.before_stop)
+                one and by_application.ack_for_applications(one, applications) for one in (facts.ack, facts.before_stop)
             )
             part.facts[server] = dataclasses.replace(
                 facts,
@@ -55,8 +55,7 @@ class Convergence(convergence.Convergence):
             )
         part._grace = dict(self._grace)  # noqa: SLF001 the same class
         part._by_link = {  # noqa: SLF001 the same class
-            link: {server: part.facts[server] for server in servers}
-            for link, servers in self._by_link.items()
+            link: {server: part.facts[server] for server in servers} for link, servers in self._by_link.items()
         }
         part._recount(self._now, keep_since=True)  # noqa: SLF001 the same class
         return part
@@ -102,11 +101,7 @@ class Convergence(convergence.Convergence):
         super().row(link, row, now)
         for applications, part in self._parts.items():
             is_divided = row.ack is not None and bool(row.ack.applications)
-            ack = (
-                by_application.ack_for_applications(row.ack, applications)
-                if row.ack and is_divided
-                else row.ack
-            )
+            ack = by_application.ack_for_applications(row.ack, applications) if row.ack and is_divided else row.ack
             part.row(link, msgspec.structs.replace(row, ack=ack) if is_divided else row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:

@@ -1,8 +1,8 @@
 """Defines a bundle, which is a file that carries to a site what the coordinator would otherwise send over the
 network. This module does no I/O.
 
-The module `object_verifier` verifies the objects in a bundle exactly as it verifies the objects from a parent. A bundle can
-therefore do nothing that a parent could not do.
+The module `object_verifier` verifies the objects in a bundle exactly as it verifies the objects from a parent. A bundle
+can therefore do nothing that a parent could not do.
 """
 
 import msgspec
@@ -80,9 +80,7 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
         signed = msgspec.msgpack.decode(data, type=Signed)
         if signing.decode_envelope(signed.bundle).cluster != keyring.cluster:
             raise errors.SignatureError("the bundle was created by another Tiercast system")
-        return msgspec.msgpack.decode(
-            keyring.verify_update(signed.trust).verify(signed.bundle, KIND), type=Bundle
-        )
+        return msgspec.msgpack.decode(keyring.verify_update(signed.trust).verify(signed.bundle, KIND), type=Bundle)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.SignatureError("the content of the bundle cannot be read") from error
 
@@ -92,9 +90,7 @@ def check_applicable(bundle: Bundle, receiver: object_verifier.Verifier, server_
     accepted.
     """
     if server_id not in bundle.servers:
-        raise errors.RefusedError(
-            f"the bundle is for site {bundle.site}, but this server does not belong to that site"
-        )
+        raise errors.RefusedError(f"the bundle is for site {bundle.site}, but this server does not belong to that site")
     if bundle.serial < receiver.content.numbers.target:
         raise errors.RefusedError(
             f"the bundle is older than this server's configuration: {_explain_why_older(bundle, receiver.content)}"
@@ -124,9 +120,7 @@ def feed_to_verifier(bundle: Bundle, receiver: object_verifier.Verifier) -> list
     outputs = list(receiver.on_offer(_NO_LINK, messages.Offer(bundle.objects, None)))
     for body in bundle.bodies:
         outputs += receiver.on_chunk(_NO_LINK, body)
-    return [
-        output for output in outputs if not (isinstance(output, events.Send) and _NO_LINK in output.links)
-    ]
+    return [output for output in outputs if not (isinstance(output, events.Send) and _NO_LINK in output.links)]
 
 
 def is_processed(bundle: Bundle, receiver: object_verifier.Verifier) -> bool:

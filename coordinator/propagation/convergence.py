@@ -248,12 +248,7 @@ class Convergence:
         others, ready = list[messages.Row](), shared.level is _READY
         acks = split_acks.rebuild_group_acks(shared, group.own)
         for server, facts, ack in zip(group.servers, list(map(linked.get, group.servers)), acks, strict=True):
-            if (
-                facts is None
-                or facts.sync is not _APPLYING
-                or facts.ack is None
-                or ack.epoch <= facts.ack.epoch
-            ):
+            if facts is None or facts.sync is not _APPLYING or facts.ack is None or ack.epoch <= facts.ack.epoch:
                 others.append(messages.Row(server, True, ack))
                 continue
             if not ready:
@@ -296,8 +291,8 @@ class Convergence:
         self._evaluate(server, facts, now)
 
     def _record_disconnect(self, facts: Facts, last_contact: float, ended: float) -> None:
-        """Record that a server has lost a connection. `last_contact` is the time of the server's last message, and `ended`
-        is the earliest time at which the server can have disconnected.
+        """Record that a server has lost a connection. `last_contact` is the time of the server's last message, and
+        `ended` is the earliest time at which the server can have disconnected.
         """
         if not facts.links:
             has_version = facts.ack is not None and facts.ack.version == self.version
@@ -363,9 +358,7 @@ class Convergence:
                 applying += 1
                 continue
             sync = facts.sync = (
-                Sync.PARKED
-                if expectation is None
-                else self._compute_sync_state(server, facts, expectation, now)
+                Sync.PARKED if expectation is None else self._compute_sync_state(server, facts, expectation, now)
             )
             if not keep_since:
                 self._update_state_entry_time(facts, before, now)
@@ -390,9 +383,7 @@ class Convergence:
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
             self._grace[server] = now + _disconnect_grace_s(facts.ack)
         request = self.targets.get(server)
-        sync = facts.sync = (
-            Sync.PARKED if request is None else self._compute_sync_state(server, facts, request, now)
-        )
+        sync = facts.sync = Sync.PARKED if request is None else self._compute_sync_state(server, facts, request, now)
         if sync is Sync.FAILED:
             self._failed.add(server)
         elif before is Sync.FAILED:
@@ -419,9 +410,7 @@ class Convergence:
         if facts.since == 0.0 or (facts.sync is not before and may_update):
             facts.since = now
 
-    def _compute_sync_state(
-        self, server: names.ServerId, facts: Facts, request: TargetServer, now: float
-    ) -> Sync:
+    def _compute_sync_state(self, server: names.ServerId, facts: Facts, request: TargetServer, now: float) -> Sync:
         sync = self._actual_sync(server, facts, request, now)
         if sync is Sync.STALE and self.keeps_newer_revision(server):
             self._newer.add(server)
@@ -477,9 +466,7 @@ class Convergence:
         if ack is None or (ack.version, ack.digest) != early:
             return Sync.STALE if ack is not None and ack.code == messages.STALE else Sync.APPLYING
         released = ack.level is messages.Level.RELEASED  # the new revision may no longer contain the server
-        return self._progress(
-            ack, messages.Level.RELEASED if released else messages.Level.READY, Sync.APPLYING
-        )
+        return self._progress(ack, messages.Level.RELEASED if released else messages.Level.READY, Sync.APPLYING)
 
     def _sync_from_ack(self, server: names.ServerId, ack: messages.AckState | None, *, leaving: bool) -> Sync:
         """Return the rollout state that a connected server's ack implies. `leaving` means that the document no
@@ -641,9 +628,7 @@ class Convergence:
                 return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
-            case _ if ack is not None and (
-                self.is_waiting_for_window(server) or ack.wait_reason in _LAST_CONDITIONS
-            ):
+            case _ if ack is not None and (self.is_waiting_for_window(server) or ack.wait_reason in _LAST_CONDITIONS):
                 return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail
@@ -656,15 +641,9 @@ class Convergence:
                 is_plain = ack.code in messages.FETCHING or not ack.detail
                 return (ack.detail or ack.code) if is_plain else f"{ack.code}: {ack.detail}"
             case _ if ack is None or ack.version != version:
-                return (
-                    "disconnected, expected to reconnect"
-                    if not facts.links
-                    else "has not accepted the revision yet"
-                )
+                return "disconnected, expected to reconnect" if not facts.links else "has not accepted the revision yet"
             case _:
-                return (
-                    f"its roles {'have not stopped' if facts.sync is Sync.LEAVING else 'are not ready'} yet"
-                )
+                return f"its roles {'have not stopped' if facts.sync is Sync.LEAVING else 'are not ready'} yet"
 
 
 def _disconnect_grace_s(ack: messages.AckState | None) -> float:

@@ -24,16 +24,14 @@ class ExpectedRevisions:
     """
 
     def __init__(self, target: objects.Target | None = None, applications: Collection[str] = ()) -> None:
-        """A server is expected to run the prepared revision if all the `applications` must. The default is every one."""
+        """A server is expected to run the prepared revision if all the `applications` must. The default is
+        every one.
+        """
         wanted = applications or by_application.application_names(target) or ("",)
         self._views = (
-            ()
-            if target is None
-            else tuple(by_application.target_for_application(target, name) for name in wanted)
+            () if target is None else tuple(by_application.target_for_application(target, name) for name in wanted)
         )
-        staged = target is not None and (
-            all(one.early for one in self._views) or target.unconfirmed is not None
-        )
+        staged = target is not None and (all(one.early for one in self._views) or target.unconfirmed is not None)
         self._target = target if staged else None
         self._ahead: dict[names.ServerId, tuple[sync_states.ServerSyncState, bool]] = {}
         """The servers that a staged rollout has reached, each with its rollout state and whether it is reachable."""
@@ -70,9 +68,7 @@ class ExpectedRevisions:
         if not self and not before:
             return ()
         return tuple(
-            server
-            for server, site in servers
-            if self.for_server(server, site) != before.for_server(server, site)
+            server for server, site in servers if self.for_server(server, site) != before.for_server(server, site)
         )
 
     def has_reverted(self, ack: messages.AckState | None) -> bool:

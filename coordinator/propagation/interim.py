@@ -68,9 +68,7 @@ def sign_delivery(
     record = objects.Record(real.generation, number, "", document.digest, size, "tiercast", "interim", 0.0)
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     ordered, planned = sorted(document.servers), objects.RestartConditions()
-    later = (
-        objects.PendingChange(one, planned, withdrawn=True) for one in revisions if one > document.revision
-    )
+    later = (objects.PendingChange(one, planned, withdrawn=True) for one in revisions if one > document.revision)
     pending = (
         restarts.with_servers(objects.PendingChange(number, planned), frozenset(ordered), ordered),
         *(restarts.with_servers(change, (server.name,), ordered) for change in later),

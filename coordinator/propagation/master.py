@@ -320,27 +320,22 @@ class Master:
     def _is_denied(self, link: names.LinkId, ask: messages.Ask) -> bool:
         return link in self.publisher.children and not self.publisher.may_send_request(link, ask.verb)
 
-    def answer(
-        self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
-    ) -> tuple[Output, ...]:
-        """Send the response to a child's request, which the state machine reported earlier as a `RequestReceived` output."""
+    def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float) -> tuple[Output, ...]:
+        """Send the response to a child's request, which the state machine reported earlier as a `RequestReceived`
+        output.
+        """
         return self._process(self.asks.answer(link, ask_id, code, data), now)
 
-    def ask(
-        self, number: int, server: names.ServerId, verb: str, data: bytes, now: float
-    ) -> tuple[Output, ...]:
+    def ask(self, number: int, server: names.ServerId, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to a server, directly or through its relay. The result arrives as `Answered(number,
         ...)`.
         """
         link = self.route_to(server)
         outputs = self.asks.ask(requests.Requester(None, number), link, verb, server, data, now)
-        child = (
-            None if link is None or verb != operations.ACTIVITY.name else self.publisher.children.get(link)
-        )
+        child = None if link is None or verb != operations.ACTIVITY.name else self.publisher.children.get(link)
         if child is not None and child.hello.kind is messages.ChildKind.IC and len(outputs) == 1:
             polls = (
-                failover_polls.mark_for_shared_packet(one) if isinstance(one, events.Send) else one
-                for one in outputs
+                failover_polls.mark_for_shared_packet(one) if isinstance(one, events.Send) else one for one in outputs
             )
             outputs = (*polls, *self.publisher.send_heartbeat_early(child.link, now))
         return self._process(outputs, now)
@@ -380,9 +375,7 @@ class Master:
         """
         kind = self.publisher.children[link].hello.kind
         if kind is messages.ChildKind.IC:  # forwards writes
-            return self.asks.on_request(
-                link, ask, most_bytes=requests.DOWNWARD_BYTES + limits.KV_FORWARDED_BYTES
-            )
+            return self.asks.on_request(link, ask, most_bytes=requests.DOWNWARD_BYTES + limits.KV_FORWARDED_BYTES)
         if kind not in messages.PEOPLE:
             return self.asks.on_request(link, ask)
         most = versions.concurrent_request_limit(messages.PROTOCOL)
@@ -450,9 +443,7 @@ class Master:
     ) -> None:
         gone = messages.Row(server, False, None)
         for ignored in self.machines.record_connect(link, server, claim, now):
-            self.sightings.record_rows(
-                ignored, [gone] if server in self._membership.parked else [], full=False
-            )
+            self.sightings.record_rows(ignored, [gone] if server in self._membership.parked else [], full=False)
             facts = self.convergence.facts.get(server)
             if facts is not None and ignored in facts.links:
                 self.convergence.row(ignored, gone, now)
@@ -518,9 +509,7 @@ class Master:
         for group in rollup.groups:
             is_own_site = site_servers.issuperset(group.servers)
             remaining = (
-                self.convergence.group(link, group, now)
-                if is_own_site
-                else split_acks.expand_groups_to_rows([group])
+                self.convergence.group(link, group, now) if is_own_site else split_acks.expand_groups_to_rows([group])
             )
             outputs += self._record_rows(link, site, remaining, now)
         return outputs
@@ -546,9 +535,7 @@ class Master:
                 self.relays_to_ask.add(link)
         return [output for row in rows for output in self._after_row(row)]
 
-    def _without_duplicate_machines(
-        self, link: names.LinkId, rows: Sequence[messages.Row]
-    ) -> list[messages.Row]:
+    def _without_duplicate_machines(self, link: names.LinkId, rows: Sequence[messages.Row]) -> list[messages.Row]:
         counted = [row for row in rows if (link, row.server) not in self.machines.ignored]
         for row in rows:
             if not row.linked:
@@ -574,10 +561,7 @@ class Master:
     @property
     def _membership(self) -> _Membership:
         admissions, revoked = self.served.content.admissions, self._keyring.revoked
-        if (
-            self._cached_membership.admissions is not admissions
-            or self._cached_membership.revoked is not revoked
-        ):
+        if self._cached_membership.admissions is not admissions or self._cached_membership.revoked is not revoked:
             self._cached_membership = _Membership.build(admissions, revoked)
         return self._cached_membership
 
@@ -655,11 +639,7 @@ class Master:
                 continue
             if isinstance(signed, mirror.SignedTrust):
                 keyring = signing.Keyring(self._cluster, signed.content)
-            if (
-                isinstance(signed, mirror.SignedTarget)
-                and self._is_newer(signed.content)
-                and not self._recovering
-            ):
+            if isinstance(signed, mirror.SignedTarget) and self._is_newer(signed.content) and not self._recovering:
                 self._recovering = True
                 reason = f"a server has {signed.content.version}, but the store has {content.version}"
                 return [NeedsRecovery(signed.content.version, reason)]
@@ -689,9 +669,7 @@ def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName
     by_site = site_heartbeat.intervals_s(expanded)
     relays = expanded.by_type.get(core_params.IC, ()) if by_site else ()
     return {
-        relay.server: by_site[relay.site]
-        for relay in relays
-        if relay.server and relay.site and relay.site in by_site
+        relay.server: by_site[relay.site] for relay in relays if relay.server and relay.site and relay.site in by_site
     }
 
 

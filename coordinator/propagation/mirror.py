@@ -2,7 +2,8 @@
 each kind, both as raw bytes and decoded.
 
 A mirror is immutable, so every change creates a new value. A mirror contains only verified objects, which come from
-`object_verifier` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are read.
+`object_verifier` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are
+read.
 
 Invariants:
 
@@ -54,11 +55,7 @@ class SignedTarget(msgspec.Struct, frozen=True):
             return None
         if content.compatible:
             return "0.1"
-        return (
-            "0.2"
-            if content.compatible_0_2 or signing.decode_envelope(self.raw).payload[:1] == _NINE_FIELDS
-            else ""
-        )
+        return "0.2" if content.compatible_0_2 or signing.decode_envelope(self.raw).payload[:1] == _NINE_FIELDS else ""
 
     @property
     def recent_mode(self) -> str:
@@ -152,9 +149,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         The result is cached, because every heartbeat needs it and there may be thousands of membership records.
         """
         admissions = self.admissions
-        greatest = (
-            admissions.greatest if isinstance(admissions, Admissions) else Admissions(admissions).greatest
-        )
+        greatest = admissions.greatest if isinstance(admissions, Admissions) else Admissions(admissions).greatest
         return objects.SerialNumbers(
             target=names.NO_SERIAL if self.target is None else self.target.content.serial,
             trust=self.trust.content.serial,
@@ -206,11 +201,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         """Return a copy of these signed objects that tells a server's worker processes to run the revision
         `pointer`. If `pointer` is None, the workers run the active revision.
         """
-        return (
-            self
-            if pointer == self.runs
-            else Content(self.trust, self.target, self.record, self.admissions, pointer)
-        )
+        return self if pointer == self.runs else Content(self.trust, self.target, self.record, self.admissions, pointer)
 
 
 def ledger_key(signed: AnySigned) -> str:

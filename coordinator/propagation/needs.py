@@ -34,9 +34,7 @@ class ArtifactsAndSecrets(msgspec.Struct, frozen=True):
     def describe_missing(self, stock: Container[str]) -> Iterator[str]:
         """Describe the items that are not in `stock`, which holds digests of artifacts and pins of secrets."""
         for references in self.artifacts.values():
-            yield from (
-                f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock
-            )
+            yield from (f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock)
         yield from (f"the secret {secret.name}" for secret in sorted(self.secrets) if secret.pin not in stock)
         if self.release is not None and self.release.digest not in stock:
             yield f"Tiercast {release_labels.version(self.release)}"
@@ -76,7 +74,9 @@ class Needs(msgspec.Struct, frozen=True):
 def revisions(
     target: objects.Target, running: names.Digest, site: names.SiteName = _NO_SITE
 ) -> frozenset[names.Digest]:
-    """Return the digests of the revisions that a server of a site may have to run. `running` is one that it runs now."""
+    """Return the digests of the revisions that a server of a site may have to run. `running` is one that it
+    runs now.
+    """
     return frozenset(
         {
             running,
@@ -110,9 +110,7 @@ def of_server(
     artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
     kept = {digest for ack in acks for digest in running_artifacts(ack)}
     for fallback in (one for good in fallbacks for one in (good, good.latest) if one is not None):
-        kept.update(
-            reference.digest for reference in artifact_references.from_params(fallback.type, fallback.params)
-        )
+        kept.update(reference.digest for reference in artifact_references.from_params(fallback.type, fallback.params))
         kept.update(reference.pin for reference in secret_references.of_params(fallback.params))
     return Needs(
         by_revision,

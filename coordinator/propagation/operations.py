@@ -124,11 +124,7 @@ class Operation(Generic[Request, Response]):
         if kind in {bytes, _Empty}:
             return cast("_Value", data if kind is bytes else None)
         try:
-            return (
-                msgspec.msgpack.decode(data, type=kind)
-                if self.binary
-                else msgspec.json.decode(data, type=kind)
-            )
+            return msgspec.msgpack.decode(data, type=kind) if self.binary else msgspec.json.decode(data, type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise failure(f"a message of the operation {self.name} cannot be read") from error
 
@@ -166,7 +162,8 @@ SERVICES = Operation("services", _Empty, service_messages.ServiceList, _PARENT, 
 EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")
 EXEC_START = Operation("exec-start", exec_orders.RunCommand, _Empty, _PARENT, 5, signed="exec-start")
 EXEC_OPEN = Operation("exec-open", exec_orders.OpenFile, _Empty, _PARENT, 5, signed="exec-open")
-EXEC_READ = Operation("exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read", binary=True)
+EXEC_READ = Operation("exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read",
+binary=True)
 EXEC_INPUT = Operation("exec-input", exec_orders.TerminalInput, int, _PARENT, 5, signed="exec-input")
 EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, 6, signed="exec-run",
                      action="run a command with -i, --raw or --as")
@@ -180,7 +177,8 @@ EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.InputStatu
 
 # From the coordinator to a site relay
 HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, 5, HandlingComponent.RELAY, binary=True)
-READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5, HandlingComponent.RELAY,
+READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5,
+HandlingComponent.RELAY,
                           binary=True)
 INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, 7, HandlingComponent.RELAY, binary=True)
 
@@ -199,7 +197,8 @@ OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
 MAY_RESTART = Operation("may-restart", bytes, bytes, (SenderKind.AGENT,), 5, HandlingComponent.WORKER)
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
-PERMIT = Operation("permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), 4, HandlingComponent.RELAY, binary=True)
+PERMIT = Operation("permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), 4, HandlingComponent.RELAY,
+binary=True)
 PEER_SERVICES = Operation("peer-services", bytes, service_messages.ServiceList, (SenderKind.RELAY_CHILD,), 8,
                           HandlingComponent.RELAY, binary=True)
 ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)

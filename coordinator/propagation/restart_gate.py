@@ -93,11 +93,7 @@ class Shortfall(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         scope = f"{self.replica_set}{self.site and f' at {self.site}'}"
-        left = (
-            f"only {wording.count(self.remaining, 'working replica')}"
-            if self.remaining
-            else "no working replica"
-        )
+        left = f"only {wording.count(self.remaining, 'working replica')}" if self.remaining else "no working replica"
         return f"leaves {left} of {scope} without {format_replicas(self.missing)}"
 
 
@@ -132,9 +128,7 @@ class DisruptionBudget:
             self._add(replica)
 
     def _add(self, replica: Replica) -> None:
-        self._replicas[replica.role, replica.replica_set, replica.server if replica.is_paired else ""] = (
-            replica
-        )
+        self._replicas[replica.role, replica.replica_set, replica.server if replica.is_paired else ""] = replica
         for key in replica_sets.keys(replica.replica_set, replica.site, ""):
             if replica.health is Health.READY:
                 self._ready[key] += 1
@@ -148,9 +142,7 @@ class DisruptionBudget:
         """
         for role, name in restart.stops:
             unknown = Replica(role, name, restart.server, restart.site, Health.RESTARTING)
-            replica = self._replicas.get((role, name, restart.server)) or self._replicas.get(
-                (role, name, ""), unknown
-            )
+            replica = self._replicas.get((role, name, restart.server)) or self._replicas.get((role, name, ""), unknown)
             if replica.health is not Health.DOWN:
                 yield replica
 

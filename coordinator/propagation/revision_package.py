@@ -16,7 +16,9 @@ from coordinator.trust import signing
 PACKAGE_BYTES = 2 * limits.DOCUMENT_BYTES
 PIECE_BYTES = 64 * 1024  # of a response from the coordinator; 2 s at 256 kbit/s
 REQUEST = "revision"
-"""The name in the signed request (`secret_transfer.SecretQuery`) with which a server asks the coordinator for a package."""
+"""The name in the signed request (`secret_transfer.SecretQuery`) with which a server asks the coordinator for a
+package.
+"""
 
 
 class Package(msgspec.Struct, frozen=True, array_like=True):
@@ -54,9 +56,7 @@ def pack(content: mirror.Content, body: bytes) -> bytes:
     """Return the package of the revision that `content` runs."""
     assert content.record is not None
     assert content.target is not None
-    return msgspec.msgpack.encode(
-        Package((content.record.raw, content.target.raw), content.runs, zstd.compress(body))
-    )
+    return msgspec.msgpack.encode(Package((content.record.raw, content.target.raw), content.runs, zstd.compress(body)))
 
 
 def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> VerifiedPackage | None:
@@ -76,7 +76,5 @@ def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> V
         None,
         *effective.other_revisions(target.content),
     }
-    is_valid = (
-        is_signed and encoding.digest_of(body) == content.digest and site_reader.check_readable(body) is None
-    )
+    is_valid = is_signed and encoding.digest_of(body) == content.digest and site_reader.check_readable(body) is None
     return VerifiedPackage(content, body) if is_valid else None

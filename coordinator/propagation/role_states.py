@@ -79,9 +79,7 @@ def server_health(ack: messages.AckState) -> str:
     """
     healths = set(map(health, ack.roles))
     if conditions.FAILED in healths or (ack.outcome is messages.Outcome.FAILED and not ack.roles):
-        return (
-            conditions.DEGRADED if ack.code == messages.UPGRADE_FAILED and not healths else conditions.FAILED
-        )
+        return conditions.DEGRADED if ack.code == messages.UPGRADE_FAILED and not healths else conditions.FAILED
     is_serving = ack.level >= messages.Level.READY or lists_all_problems(ack)
     is_well = is_serving and ack.outcome is messages.Outcome.OK and conditions.DEGRADED not in healths
     return conditions.HEALTHY if is_well else conditions.DEGRADED

@@ -42,9 +42,7 @@ class SiteInventoryCollector:
         self._situation = authorization.AuthorizationContext(
             content, signing.Keyring(cluster, known.trust.content), None
         )
-        self._publisher = publisher.Publisher(
-            cluster, server_id, content, encoding.BodyCache(), self._authorize
-        )
+        self._publisher = publisher.Publisher(cluster, server_id, content, encoding.BodyCache(), self._authorize)
         self._asks = requests.RequestTracker()
         self._pending_requests: set[int] = set()
         self.offers = offered_revisions.Offers()
@@ -66,9 +64,7 @@ class SiteInventoryCollector:
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         inner: list[publisher.Output | requests.Output] = []
         match event:
-            case events.FrameReceived(link, messages.Ask() as ask) if (
-                ask.last and link in self._publisher.children
-            ):
+            case events.FrameReceived(link, messages.Ask() as ask) if ask.last and link in self._publisher.children:
                 inner += self._asks.answer(link, ask.id, requests.UNREACHABLE, b"")
             case events.FrameReceived(link, messages.Answer() as answer):
                 inner += self._asks.on_response(link, answer)
@@ -110,9 +106,7 @@ class SiteInventoryCollector:
                 self.offers.add_chunk(link, chunk)
             case publisher.ChildDown(child):
                 self.offers.on_disconnect(child.link)
-            case publisher.ChildRefused(peer, kind, reason) if (
-                kind in _CHILDREN and peer not in keyring.revoked
-            ):
+            case publisher.ChildRefused(peer, kind, reason) if kind in _CHILDREN and peer not in keyring.revoked:
                 self.refusals[peer] = reason
             case requests.Answered():
                 self._on_holdings(output)
@@ -123,9 +117,7 @@ class SiteInventoryCollector:
     def _on_connected(self, child: publisher.Child, now: float) -> tuple[Output, ...]:
         self.refusals.pop(child.peer, None)
         self._keep(
-            holdings.RelayInventory(admissions=(child.hello.admission,)).verified_objects(
-                self._situation.keyring
-            )
+            holdings.RelayInventory(admissions=(child.hello.admission,)).verified_objects(self._situation.keyring)
         )
         if child.hello.kind is not messages.ChildKind.IC:
             self.acks |= {} if child.ack is None else {child.peer: child.ack}
@@ -140,9 +132,7 @@ class SiteInventoryCollector:
         if answered.code:  # as from a relay of an earlier release
             return
         try:
-            self._keep(
-                operations.HOLDINGS.decode_response(answered.data).verified_objects(self._situation.keyring)
-            )
+            self._keep(operations.HOLDINGS.decode_response(answered.data).verified_objects(self._situation.keyring))
         except errors.ProtocolError:
             return
 

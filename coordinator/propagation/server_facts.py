@@ -100,7 +100,9 @@ class Facts:
         return before if _is_idle(ack) else ack
 
     def keep_ack_before_shutdown(self, ack: messages.AckState) -> None:
-        """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown or from the start of a change."""
+        """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown or from the start of a
+        change.
+        """
         known = self.ack
         if known is None or not _has_idle_part(ack):
             return

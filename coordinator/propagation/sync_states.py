@@ -29,9 +29,7 @@ class ServerSyncState(enum.StrEnum):
 
 
 WORST_FIRST = tuple(sorted(ServerSyncState, key=states.severity))
-BAD = frozenset(
-    {ServerSyncState.LOST, ServerSyncState.FAILED, ServerSyncState.REVERTED, ServerSyncState.STALE}
-)
+BAD = frozenset({ServerSyncState.LOST, ServerSyncState.FAILED, ServerSyncState.REVERTED, ServerSyncState.STALE})
 MOVING = frozenset({ServerSyncState.APPLYING, ServerSyncState.LEAVING, ServerSyncState.HELD})
 
 

@@ -30,7 +30,5 @@ def create(
     folder: pathlib.Path,
     route: Callable[[], download.ArtifactSources],
 ) -> artifact_cache.ArtifactCache:
-    uplink = download.DownloadEnv(
-        local_state.own, local_state.driver_env(context).local_address, route, context.clock
-    )
+    uplink = download.DownloadEnv(local_state.own, local_state.driver_env(context).local_address, route, context.clock)
     return artifact_cache.ArtifactCache(store.Store(folder), uplink, context.background)

@@ -65,8 +65,7 @@ async def watch(
                 seen = stamps
                 if local_state.own.identity != current.identity:
                     must_reconnect = (
-                        local_state.own.is_expired
-                        or local_state.own.identity.ca_pem != current.identity.ca_pem
+                        local_state.own.is_expired or local_state.own.identity.ca_pem != current.identity.ca_pem
                     )
                     current = msgspec.structs.replace(current, returned=must_reconnect)
                     local_state.own.renew(current.identity)

@@ -18,7 +18,9 @@ class ListenerHealth:
 
     @property
     def warning(self) -> role.Report | None:
-        """The report of a role that is otherwise healthy. A client can cause errors, so they must not stop a rollout."""
+        """The report of a role that is otherwise healthy. A client can cause errors, so they must not stop
+        a rollout.
+        """
         if self._errors:
             return role.Report(role.Health.HEALTHY, role.CONNECTION_ERRORS, self._errors)
         if self._socket_problem:

@@ -132,9 +132,7 @@ def _load_accepted(
     return content, body
 
 
-def with_current_certificate(
-    local_state: ServerState, trust: mirror.SignedTrust, clock: effects.Clock
-) -> ServerState:
+def with_current_certificate(local_state: ServerState, trust: mirror.SignedTrust, clock: effects.Clock) -> ServerState:
     """Return the state of a coordinator's server with a certificate from the server's own CA, if `trust` lists that CA
     as newer than the certificate's issuer. Nothing is written.
 
@@ -167,8 +165,7 @@ def coordinator_addresses(local_state: ServerState, body: bytes) -> tuple[events
             return tuple(events.Parent(parent.server, parent.address, parent.port) for parent in result)
     parents = () if own is None else own.content.parents
     return tuple(
-        events.Parent(parent_address.server, parent_address.address, parent_address.port)
-        for parent_address in parents
+        events.Parent(parent_address.server, parent_address.address, parent_address.port) for parent_address in parents
     )
 
 

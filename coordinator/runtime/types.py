@@ -66,9 +66,7 @@ IC = role.RoleType(
     ports=_ic_ports,
     reads_document=False,
 )
-DC = role.RoleType(
-    core_params.DC, core_params.DcParams, _load_dc, stateful=_is_stateful, reads_document=False
-)
+DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_is_stateful, reads_document=False)
 WS = role.RoleType(
     core_params.WS,
     core_params.WsParams,

@@ -109,9 +109,7 @@ class History:
         if not self.oldest_readable <= revision <= self._revision:
             return None
         block = self._blocks[self._block_index(revision)]
-        position, keys = (
-            self._last if block.revision <= self._last[0] <= revision else (block.revision, block.before)
-        )
+        position, keys = self._last if block.revision <= self._last[0] <= revision else (block.revision, block.before)
         for events in block.changes[position - block.revision : revision - block.revision]:
             if isinstance(events, deletions.Deletions):
                 keys = keys.remove_all(events.keys)

@@ -86,9 +86,7 @@ def decode(chunks: Iterable[bytes]) -> mvcc.State:
                 case _SessionsChunk(opened):
                     sessions.extend(opened)
         if head is None or head.format != FORMAT:
-            raise errors.DamagedError(
-                f"the snapshot has an unknown format: {head and head.format} (expected {FORMAT})"
-            )
+            raise errors.DamagedError(f"the snapshot has an unknown format: {head and head.format} (expected {FORMAT})")
         commands.check_level(head.level)
         return _state(head, items, leases, sessions)
     except (msgspec.MsgspecError, ValueError) as error:

@@ -22,8 +22,7 @@ class LeaseClock:
 
     def __init__(self, state: mvcc.State, now: float) -> None:
         self._ends: dict[int, tuple[float, int]] = {
-            int.from_bytes(key, "big"): (now + lease.ttl_s, lease.keepalives)
-            for key, lease in state.leases.pairs()
+            int.from_bytes(key, "big"): (now + lease.ttl_s, lease.keepalives) for key, lease in state.leases.pairs()
         }
         self._order: list[tuple[float, int]] = []
         """A heap of expiry times. It may contain outdated times."""
@@ -37,9 +36,7 @@ class LeaseClock:
             heapq.heappop(self._order)
         self.deadline = self._order[0][0] if self._order else None
 
-    def on_applied(
-        self, command: commands.Command | None, result: mvcc.Result, state: mvcc.State, now: float
-    ) -> None:
+    def on_applied(self, command: commands.Command | None, result: mvcc.Result, state: mvcc.State, now: float) -> None:
         """Update a lease's deadline after a command has changed the lease."""
         match command:
             case commands.LeaseGrant():

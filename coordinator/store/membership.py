@@ -67,9 +67,7 @@ def parse_addresses(text: str) -> dict[names.ServerName, str]:
         try:
             result[names.ServerName(name)] = str(ipaddress.ip_address(address))
         except ValueError:
-            raise errors.UsageError(
-                f"the address of {name} is not an IP address: {address[:100]!r}"
-            ) from None
+            raise errors.UsageError(f"the address of {name} is not an IP address: {address[:100]!r}") from None
     if len(result) not in {1, 3, 5}:
         raise errors.UsageError(f"a store must have 1, 3 or 5 members, not {len(result)}")
     return result

@@ -299,11 +299,7 @@ def evaluate_compare(item: port.KeyValue | None, compare: commands.Compare) -> b
     """Return whether the condition is true for a key. `item` is None if the key does not exist."""
     field = _FIELDS[compare.target]
     if isinstance(compare.operand, bytes):
-        return (
-            field == "value"
-            and item is not None
-            and _RELATIONS[compare.relation](item.value, compare.operand)
-        )
+        return field == "value" and item is not None and _RELATIONS[compare.relation](item.value, compare.operand)
     return field != "value" and _RELATIONS[compare.relation](getattr(item, field, 0), compare.operand)
 
 

@@ -13,9 +13,7 @@ import msgspec
 from coordinator.store import mvcc
 
 PER_SECOND: Final = 100_000  # the result has 15 digits, which is the most that the HTTP API accepts
-GAP: Final = (
-    1_000_000_000  # the jump if the clock is behind: more than a hundred changes per second for 100 days
-)
+GAP: Final = 1_000_000_000  # the jump if the clock is behind: more than a hundred changes per second for 100 days
 
 
 def safe_revision(revision: int, wall: float) -> int:

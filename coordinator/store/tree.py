@@ -19,9 +19,7 @@ import msgspec
 V = TypeVar("V")
 
 FAN_OUT: Final = 32  # copying two lists of 32 pointers costs about as much as one more level
-DEFERRED_KEYS: Final = (
-    16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
-)
+DEFERRED_KEYS: Final = 16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
 
 
 class _Leaf(msgspec.Struct, Generic[V], frozen=True):

@@ -28,9 +28,7 @@ from coordinator import limits
 from coordinator.store import commands, deletions, history, mvcc, port, tree
 
 FEW_EVENTS: Final = 256  # for a larger change, it is faster to search its keys for each watched prefix
-FEW_PREFIXES: Final = (
-    16  # up to this many, comparing a key with each is faster than looking up its beginnings
-)
+FEW_PREFIXES: Final = 16  # up to this many, comparing a key with each is faster than looking up its beginnings
 
 
 class Watcher:
@@ -66,7 +64,9 @@ class Watcher:
         self._reset = True
 
     def offer(self, events: Sequence[port.Event], size_bytes: int = 0) -> bool:
-        """Add the next change to the queue, and return whether it fitted. `size_bytes` is its size, if that is known."""
+        """Add the next change to the queue, and return whether it fitted. `size_bytes` is its size, if that
+        is known.
+        """
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
         size_bytes = size_bytes or history.size(events)
@@ -114,8 +114,7 @@ class Watcher:
 
     def _is_full(self, count: int, size_bytes: int) -> bool:
         return (
-            self._count + count > limits.STORE_WATCH_EVENTS
-            or self._size_bytes + size_bytes > limits.STORE_WATCH_BYTES
+            self._count + count > limits.STORE_WATCH_EVENTS or self._size_bytes + size_bytes > limits.STORE_WATCH_BYTES
         )
 
 
@@ -220,9 +219,7 @@ class WatchHub:
         current keys of its prefix.
         """
         self.history = history.History(state)
-        watchers = [
-            watcher for same in (*self._by_prefix.values(), *self._by_key.values()) for watcher in same
-        ]
+        watchers = [watcher for same in (*self._by_prefix.values(), *self._by_key.values()) for watcher in same]
         for watcher in watchers:
             watcher.overflow()
         return watchers
@@ -243,9 +240,7 @@ class ScanQuery(msgspec.Struct, frozen=True):
         """Return the range of keys that satisfies `prefix`, `after` and `between`."""
         start = max(self.prefix, self.after + b"\0") if self.after else self.prefix
         end = commands.prefix_end(self.prefix) or commands.EVERY_KEY_END
-        return (
-            (start, end) if self.between is None else (max(start, self.between[0]), min(end, self.between[1]))
-        )
+        return (start, end) if self.between is None else (max(start, self.between[0]), min(end, self.between[1]))
 
 
 def scan(state: mvcc.State, wanted: ScanQuery) -> port.Scan:

@@ -1,7 +1,7 @@
 """Counts the unexpected exceptions in the handlers of connections, and notices when they repeat.
 
-Such an exception is a bug or a fault of the installation. It ends one connection or request, so the process looks healthy
-unless the exception is counted. Each event loop, and thus each process, has one `Tally`.
+Such an exception is a bug or a fault of the installation. It ends one connection or request, so the process looks
+healthy unless the exception is counted. Each event loop, and thus each process, has one `Tally`.
 """
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's

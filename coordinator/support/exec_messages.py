@@ -58,7 +58,9 @@ class Outcome(msgspec.Struct, frozen=True):
     dropped_bytes: int = 0
     """How much output was discarded, because it exceeded the limit."""
     digest: str = ""
-    """The SHA-256 digest of a file's first `OutputChunk.size` bytes, which the server reads again after the transfer."""
+    """The SHA-256 digest of a file's first `OutputChunk.size` bytes, which the server reads again after the
+    transfer.
+    """
     stopped_processes: int = 0
     """How many processes the command had left running when it exited."""
     input_bytes: int = 0

@@ -43,6 +43,7 @@ def check_supported(what: str, number: int, known: int = FIRST) -> None:
     """Raise `NewerError` if the format version is newer than this release supports."""
     if number > known:
         raise errors.NewerError(
-            f"{what} was written by a newer version of Tiercast: it has format {number}, and this version supports only formats up to {known}; nothing was changed",
+            f"{what} was written by a newer version of Tiercast: it has format {number}, and this version supports "
+            f"only formats up to {known}; nothing was changed",
             hint="start the newer version; `tiercast version` shows which version is installed",
         )

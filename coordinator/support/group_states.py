@@ -37,11 +37,7 @@ class Group(msgspec.Struct, frozen=True):
     @property
     def summary(self) -> str:
         """Return the state, its reason, the active instance and the voters in one line."""
-        active = (
-            f"; {self.active} on {self.active_server} is active"
-            if self.state in {PROTECTED, UNPROTECTED}
-            else ""
-        )
+        active = f"; {self.active} on {self.active_server} is active" if self.state in {PROTECTED, UNPROTECTED} else ""
         return f"{self.label}{self.reason and f' ({self.reason})'}{active}; voters: {self.voter_names}"
 
 

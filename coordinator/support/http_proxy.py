@@ -19,8 +19,8 @@ class ProxyError(OSError):
 
 
 class Proxy(msgspec.Struct, frozen=True):
-    """The proxy that an environment variable or a setting specifies. Messages must show `label` rather than `url`, because the
-    URL may contain a password.
+    """The proxy that an environment variable or a setting specifies. Messages must show `label` rather than `url`,
+    because the URL may contain a password.
     """
 
     variable: str

@@ -47,7 +47,9 @@ class Run(msgspec.Struct, frozen=True):
     output_bytes: int = 0
     """The size of the run's output, including the part that was discarded."""
     attempts: int = 1
-    """How often the program was started, including the retries. The result and the output are those of the last attempt."""
+    """How often the program was started, including the retries. The result and the output are those of the last
+    attempt.
+    """
     parameters: Mapping[str, str] = {}
     """The values that the request has set. Long values are shortened."""
 

@@ -128,9 +128,7 @@ def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iter
     ):
         if values := [(labels, getattr(one, field)) for labels, one in machines if hasattr(one, field)]:
             yield labelled(name, text, values)
-    yield from backlog.metric_families(
-        [(labels, one.outbox) for labels, one in machines if one.outbox is not None]
-    )
+    yield from backlog.metric_families([(labels, one.outbox) for labels, one in machines if one.outbox is not None])
     loads = [
         ({**labels, "minutes": minutes}, load)
         for labels, one in machines
@@ -138,9 +136,7 @@ def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iter
     ]
     yield labelled("machine_load", "The load average", loads)
     disks = [({**labels, "mount": disk.mount}, disk) for labels, one in machines for disk in one.disks]
-    yield labelled(
-        "machine_disk_size_bytes", "Size of a file system", [(key, one.size_bytes) for key, one in disks]
-    )
+    yield labelled("machine_disk_size_bytes", "Size of a file system", [(key, one.size_bytes) for key, one in disks])
     yield labelled(
         "machine_disk_free_bytes",
         "Free space of a file system",
@@ -152,6 +148,4 @@ def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iter
         "Processor time of a running program, including its earlier runs",
         [(key, one.earlier_cpu_s + one.cpu_s) for key, one in uses],
     )
-    yield labelled(
-        "role_memory_bytes", "Memory of a running program", [(key, one.memory_bytes) for key, one in uses]
-    )
+    yield labelled("role_memory_bytes", "Memory of a running program", [(key, one.memory_bytes) for key, one in uses])

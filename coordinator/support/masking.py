@@ -30,9 +30,7 @@ class Masker:
         self._values[fragments] = None
         if len(self._values) > VALUES:
             del self._values[next(iter(self._values))]
-        self._fragments = tuple(
-            sorted({part for parts in self._values for part in parts}, key=len, reverse=True)
-        )
+        self._fragments = tuple(sorted({part for parts in self._values for part in parts}, key=len, reverse=True))
 
     def mask(self, data: bytes) -> bytes:
         for fragment in self._fragments:
@@ -72,9 +70,5 @@ def masker_for_log(log_path: str) -> Masker:
 def _fragments(value: bytes) -> tuple[bytes, ...]:
     lines = [line.strip() for line in value[: FRAGMENTS * FRAGMENT_BYTES].strip().splitlines()]
     shortest = SHORTEST_BYTES if len(lines) == 1 else SHORTEST_LINE_BYTES
-    parts = (
-        line[start : start + FRAGMENT_BYTES]
-        for line in lines
-        for start in range(0, len(line), FRAGMENT_BYTES)
-    )
+    parts = (line[start : start + FRAGMENT_BYTES] for line in lines for start in range(0, len(line), FRAGMENT_BYTES))
     return tuple(part for part in parts if len(part) >= shortest)[:FRAGMENTS]

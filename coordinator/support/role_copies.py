@@ -3,9 +3,7 @@
 
 def is_qualified_name(short_name: str, name: str, server: str, site: str) -> bool:
     """Return whether `name` is `short_name` combined with the name of its site or its server, in either order."""
-    return any(
-        name in {f"{place}-{short_name}", f"{short_name}-{place}"} for place in (site, server) if place
-    )
+    return any(name in {f"{place}-{short_name}", f"{short_name}-{place}"} for place in (site, server) if place)
 
 
 def is_numbered_name(short_name: str, name: str, server: str, site: str) -> bool:

@@ -174,9 +174,7 @@ def _join_peer_group(member: int, mount: int) -> None:
 
 
 def _mount(source: str | None, target: str, flags: int) -> None:
-    _check_result(
-        _LIBC.mount(source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
-    )
+    _check_result(_LIBC.mount(source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None))
 
 
 def _checked_syscall(*arguments: int | bytes) -> int:

@@ -17,9 +17,7 @@ from typing import Any, Final
 
 FIRST_S: Final = 1.0
 RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is closed
-DELIVERY_PAUSE_S: Final = (
-    0.02  # between two calls of `has_unacknowledged_data`, for which the kernel has no event
-)
+DELIVERY_PAUSE_S: Final = 0.02  # between two calls of `has_unacknowledged_data`, for which the kernel has no event
 _TCP_NOTSENT_LOWAT: Final = 25  # from <linux/tcp.h>; the `socket` module of a release's Python lacks it
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure

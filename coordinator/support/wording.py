@@ -8,9 +8,7 @@ NAMES_LISTED = 5
 
 _LONGEST_WORD = 15  # that `shorten` leaves out whole
 
-_LINE_BREAKS = {
-    ord(one): one.encode("unicode_escape").decode() for one in "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"
-}
+_LINE_BREAKS = {ord(one): one.encode("unicode_escape").decode() for one in "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"}
 
 
 def count(number: int, singular: str, plural: str = "") -> str:
@@ -25,9 +23,7 @@ def and_more(omitted: int, singular: str = "") -> str:
     return f"and {count(omitted, f'more {singular}')}" if singular else f"and {omitted:,} more"
 
 
-def listing(
-    items: Iterable[str], limit: int = NAMES_LISTED, *, total: int | None = None, separator: str = ", "
-) -> str:
+def listing(items: Iterable[str], limit: int = NAMES_LISTED, *, total: int | None = None, separator: str = ", ") -> str:
     """Join the first `limit` items, and say how many more there are, as in `a, b and 3 more`.
 
     If `items` is only the start of a longer list, pass the length of that list as `total`.

@@ -36,7 +36,8 @@ _RESTORE_HINT = (
     "restore identity/ from a backup, or move identity/current aside so that the server uses its original "
     "identity, which may still be valid"
 )
-CHAIN = 32  # former CAs that a handshake can be chained to, at 700 bytes each; a context that pins an older one must be made anew
+# former CAs that a handshake can be chained to, at 700 bytes each; a context that pins an older one must be made anew
+CHAIN = 32
 BUNDLE_VERSION = 1
 
 
@@ -205,9 +206,7 @@ class Identity(msgspec.Struct, frozen=True):
                     f"{CURRENT_FILE} cannot be read: {redaction.reason(error)}", hint=_RESTORE_HINT
                 ) from error
         cert_pem = _read(disk, DIRECTORY + "server.pem")
-        return _verified_identity(
-            _read(disk, DIRECTORY + "server.key"), cert_pem, _read(disk, DIRECTORY + "ca.pem")
-        )
+        return _verified_identity(_read(disk, DIRECTORY + "server.key"), cert_pem, _read(disk, DIRECTORY + "ca.pem"))
 
 
 class EnrollmentBundle(msgspec.Struct, frozen=True):
@@ -243,9 +242,7 @@ def create_authority(cluster: names.ClusterId, wall_s: float) -> Authority:
     return Authority(cluster, issuer.key_pem, issuer.ca_pem, private)
 
 
-def issue_server_certificate(
-    authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float
-) -> bytes:
+def issue_server_certificate(authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float) -> bytes:
     """Issue a certificate for a server's public key. Return the certificate, followed by the cross-certificates
     that link it to the cluster's former CAs. The public key and the result are in PEM format.
 
@@ -303,9 +300,7 @@ def create_identity(authority: Authority, server_id: names.ServerId, wall_s: flo
     return Identity(server_id, authority.cluster, key_pem, cert_pem, authority.ca_pem)
 
 
-def encode_bundle(
-    identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]
-) -> bytes:
+def encode_bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]) -> bytes:
     """Encode a new server's identity file, which `server enroll` writes and `server run --identity` reads."""
     pems = (identity.key_pem, identity.cert_pem, identity.ca_pem)
     file = _BundleFile(BUNDLE_VERSION, *pems, trust, admission, tuple(parents))
@@ -326,9 +321,7 @@ def decode_bundle(data: bytes) -> EnrollmentBundle:
     try:
         file = msgspec.json.decode(decoding.document(data), type=_BundleFile)
     except (msgspec.DecodeError, decoding.NotTextError) as error:
-        raise errors.DamagedError(
-            f"the identity file cannot be read: {redaction.reason(error)}", hint=hint
-        ) from None
+        raise errors.DamagedError(f"the identity file cannot be read: {redaction.reason(error)}", hint=hint) from None
     if file.tiercast != BUNDLE_VERSION:
         detail = f"{file.tiercast} (expected {BUNDLE_VERSION})"
         raise errors.DamagedError(f"the identity file has an unsupported format version: {detail}", hint=hint)
@@ -348,9 +341,7 @@ def _verified_identity(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> Identi
 def _read(disk: effects.Disk, name: str) -> bytes:
     data = disk.read(name)
     if data is None:
-        hint = (
-            "run `tiercast server init` to create a new system, or enroll this server in an existing system"
-        )
+        hint = "run `tiercast server init` to create a new system, or enroll this server in an existing system"
         raise errors.NotFoundError(f"the file {name} is missing from the server's directory", hint=hint)
     return data
 

@@ -96,9 +96,7 @@ def verify_request(cluster: names.ClusterId, data: bytes) -> VerifiedRequest:
     except (msgspec.DecodeError, *certificates.UNREADABLE) as error:
         raise errors.UnauthenticatedError("the certificate request cannot be decoded") from error
     if not is_csr_valid:
-        raise errors.UnauthenticatedError(
-            "the certificate signing request is not signed with the new private key"
-        )
+        raise errors.UnauthenticatedError("the certificate signing request is not signed with the new private key")
     return VerifiedRequest(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
 
 

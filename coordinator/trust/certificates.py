@@ -29,12 +29,8 @@ from coordinator.trust import peers
 
 SCHEME = "tiercast"
 CERTIFICATE_DAYS = 365  # renewed at half; past its end it still receives, acks and renews
-ROOT_DAYS = (
-    365 * 20
-)  # an expired certificate is still accepted inside the cluster, so this concerns foreign tools only
-BACKDATED_S = (
-    86_400.0  # a client whose clock is hours behind must not find a fresh web certificate "not yet valid"
-)
+ROOT_DAYS = 365 * 20  # an expired certificate is still accepted inside the cluster, so this concerns foreign tools only
+BACKDATED_S = 86_400.0  # a client whose clock is hours behind must not find a fresh web certificate "not yet valid"
 
 _ID = re.compile(r"[A-Za-z0-9._-]{1,64}")  # no space: the peer of a Unix socket is called `process N`
 
@@ -101,9 +97,7 @@ def create_root(cluster: names.ClusterId, wall_s: float) -> Issuer:
     """
     key_pem = new_key()
     name = _name(f"{SCHEME} {cluster}")
-    return Issuer(
-        key_pem, _self_signed(_builder_with_validity(wall_s, ROOT_DAYS), name, private_key(key_pem))
-    )
+    return Issuer(key_pem, _self_signed(_builder_with_validity(wall_s, ROOT_DAYS), name, private_key(key_pem)))
 
 
 def without_path_limit(issuer: Issuer) -> bytes:
@@ -225,9 +219,7 @@ def server_identity(certificate: x509.Certificate) -> tuple[names.ClusterId, nam
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
-        common = [
-            str(part.value) for part in certificate.subject.get_attributes_for_oid(oid.NameOID.COMMON_NAME)
-        ]
+        common = [str(part.value) for part in certificate.subject.get_attributes_for_oid(oid.NameOID.COMMON_NAME)]
     except (
         x509.ExtensionNotFound,
         x509.DuplicateExtension,
@@ -264,9 +256,7 @@ def issuer_id(certificate: x509.Certificate) -> str:
     none. The result can be trusted only after the certificate chain has been verified.
     """
     try:
-        authority_key_identifier = certificate.extensions.get_extension_for_class(
-            x509.AuthorityKeyIdentifier
-        ).value
+        authority_key_identifier = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except (x509.ExtensionNotFound, x509.DuplicateExtension, *UNREADABLE):
         return ""
     return (authority_key_identifier.key_identifier or b"").hex()
@@ -296,9 +286,7 @@ def verify_identity(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[nam
         ids = server_identity(certificate)
         keys_match = certificate.public_key() == private_key(key_pem).public_key()
     except exceptions.InvalidSignature as error:
-        raise errors.DamagedError(
-            "the server's certificate was not issued by the CA that is stored with it"
-        ) from error
+        raise errors.DamagedError("the server's certificate was not issued by the CA that is stored with it") from error
     except (*UNREADABLE, errors.IdentityError) as error:
         raise errors.DamagedError(
             f"the server's certificate, private key or CA certificate cannot be read: {redaction.reason(error)}"
@@ -336,10 +324,7 @@ def _issue_leaf_certificate(
         (x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False),
     ]
     builder = (
-        _builder_with_validity(span.wall_s, span.days)
-        .subject_name(subject)
-        .issuer_name(ca.subject)
-        .public_key(key)
+        _builder_with_validity(span.wall_s, span.days).subject_name(subject).issuer_name(ca.subject).public_key(key)
     )
     return _sign(builder, usual + extensions, ca_key)
 
@@ -363,9 +348,7 @@ def _builder_with_validity(wall_s: float, days: float) -> x509.CertificateBuilde
     )
 
 
-def _sign(
-    builder: x509.CertificateBuilder, extensions: _Extensions, key: ec.EllipticCurvePrivateKey
-) -> bytes:
+def _sign(builder: x509.CertificateBuilder, extensions: _Extensions, key: ec.EllipticCurvePrivateKey) -> bytes:
     for extension, critical in extensions:
         builder = builder.add_extension(extension, critical)
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)

@@ -55,8 +55,7 @@ def parse(text: str) -> JoinToken:
     if match is None:
         raise errors.UsageError(
             f"this is not a valid join token ({len(text.strip())} characters)",
-            hint="copy the whole token, tc1.<CA pin>.<id>.<secret>, from the output of `tiercast token "
-            "create`",
+            hint="copy the whole token, tc1.<CA pin>.<id>.<secret>, from the output of `tiercast token create`",
         )
     return JoinToken(match[1], match[2], match[3])
 
@@ -133,14 +132,10 @@ def sign_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.Server
     """
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
-    return public_der(key.public_key()), key.sign(
-        _leave_bytes_to_sign(cluster, server_id), ec.ECDSA(hashes.SHA256())
-    )
+    return public_der(key.public_key()), key.sign(_leave_bytes_to_sign(cluster, server_id), ec.ECDSA(hashes.SHA256()))
 
 
-def is_valid_leave(
-    public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId
-) -> bool:
+def is_valid_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> bool:
     """Return whether `signature` is a valid signature, under this public key (DER), of the server's request to
     leave the cluster.
     """

@@ -70,9 +70,7 @@ def decrypt(file: bytes, passphrase: str) -> bytes:
     `NotAllowedError` if the passphrase is wrong or the file was altered.
     """
     mark = _MARK.match(file)
-    format_number.check_supported(
-        "the encrypted key backup", format_number.FIRST if mark is None else int(mark[1])
-    )
+    format_number.check_supported("the encrypted key backup", format_number.FIRST if mark is None else int(mark[1]))
     if not file.startswith(MAGIC):
         raise errors.DamagedError("this file is not an encrypted key backup")
     try:
@@ -87,9 +85,7 @@ def decrypt(file: bytes, passphrase: str) -> bytes:
     except exceptions.InvalidTag as error:
         raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from error
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
-        raise errors.DamagedError(
-            f"the encrypted key backup cannot be read: {redaction.reason(error)}"
-        ) from error
+        raise errors.DamagedError(f"the encrypted key backup cannot be read: {redaction.reason(error)}") from error
 
 
 def _key(header: _Header, passphrase: str) -> bytes:

@@ -54,8 +54,7 @@ def validate(password: str, name: str) -> bytes:
     if plain.casefold().strip() == name.casefold() or len(set(plain)) < 4:
         raise errors.UsageError(
             "this password is too easy to guess",
-            hint="use a few words; a password must differ from the user name and have at least 4 "
-            "different characters",
+            hint="use a few words; a password must differ from the user name and have at least 4 different characters",
         )
     return _bytes(plain)
 

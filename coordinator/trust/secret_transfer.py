@@ -81,9 +81,7 @@ def verify_request(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, 
 def encrypt_chunk(wanted: SecretQuery, payload: bytes) -> SecretChunk:
     """Encrypt the requested chunk of a secret's payload to the public key of the requesting server."""
     start = max(0, wanted.offset)
-    return SecretChunk(
-        sealing.encrypt(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient_id(wanted))
-    )
+    return SecretChunk(sealing.encrypt(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient_id(wanted)))
 
 
 class Download:

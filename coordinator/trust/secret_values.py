@@ -38,9 +38,7 @@ def derived_payload(key: bytes, name: str, version: int, value: bytes) -> bytes:
     that knows one payload learns nothing about another.
     """
     salt_key = hkdf.HKDF(hashes.SHA256(), KEY_BYTES, None, b"tiercast/1 salts of secrets").derive(key)
-    return new_payload(
-        value, hmac.digest(salt_key, b"%s\0%d\0%s" % (name.encode(), version, value), "sha256")
-    )
+    return new_payload(value, hmac.digest(salt_key, b"%s\0%d\0%s" % (name.encode(), version, value), "sha256"))
 
 
 def password(key: bytes, name: str, occasion: str) -> bytes:

@@ -106,9 +106,7 @@ def identity_from_der(der: bytes | None, cluster: names.ClusterId, wall_s: float
     except certificates.UNREADABLE as error:
         raise errors.IdentityError("the peer's certificate cannot be read") from error
     if found_cluster != cluster:
-        raise errors.IdentityError(
-            f"the peer belongs to another cluster: {found_cluster} (expected {cluster})"
-        )
+        raise errors.IdentityError(f"the peer belongs to another cluster: {found_cluster} (expected {cluster})")
     expired = certificate.not_valid_after_utc.timestamp() < wall_s
     return peers.PeerIdentity(server_id, found_cluster, expired, key, issuer)
 

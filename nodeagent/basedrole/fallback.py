@@ -59,11 +59,7 @@ def _with_pins(params: dict[str, Any], pins: Mapping[str, str]) -> dict[str, obj
         for key, name, pin in secret_references.entries(params)
         if pin and name in pins
     }
-    return (
-        {**params, secret_references.PARAMETER: params[secret_references.PARAMETER] | renewed}
-        if renewed
-        else params
-    )
+    return {**params, secret_references.PARAMETER: params[secret_references.PARAMETER] | renewed} if renewed else params
 
 
 def _with_membership(earlier: dict[str, object], wanted: dict[str, object]) -> dict[str, object]:

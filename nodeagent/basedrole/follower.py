@@ -45,7 +45,9 @@ class Restart(msgspec.Struct, frozen=True):
 
 
 class RestartQuery(Restart, frozen=True):
-    """An output that asks the caller whether a role postpones a planned restart. The caller passes the reason to `answer`."""
+    """An output that asks the caller whether a role postpones a planned restart. The caller passes the reason to
+    `answer`.
+    """
 
 
 class NodeIdentity(msgspec.Struct, frozen=True):
@@ -102,9 +104,7 @@ class Follower:
         self._excerpt: _Excerpt | None = None
         keyring = signing.Keyring.from_trusted_bundle(identity.trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(identity.trust, keyring.body))
-        self.verifier = object_verifier.Verifier(
-            content, encoding.BodyCache(), identity.cluster, lambda _body: None
-        )
+        self.verifier = object_verifier.Verifier(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
         self.verifier.led = True
         me = subscriber.Me(identity.cluster, messages.ChildKind.NODE, identity.node, names.ServerId(""))
         self.subscriber = subscriber.Subscriber(me, self.verifier, identity.boot)
@@ -124,9 +124,7 @@ class Follower:
     def begin(self, now: float) -> tuple[Output, ...]:
         """Start connecting to the server agent."""
         return self._translate_outputs(
-            self.subscriber.set_parents(
-                (protocol_events.Parent(self.identity.server, self.identity.socket, 0),), now
-            ),
+            self.subscriber.set_parents((protocol_events.Parent(self.identity.server, self.identity.socket, 0),), now),
             now,
         )
 
@@ -134,12 +132,8 @@ class Follower:
         """Handle an event of the connection to the server agent, or a tick."""
         match event:
             case protocol_events.FrameReceived(link, messages.Ask() as ask) if link == self.subscriber.link:
-                return tuple(
-                    out for output in self.asks.on_request(link, ask) for out in self._handle_request(output)
-                )
-            case protocol_events.FrameReceived(link, messages.Excerpt() as excerpt) if (
-                link == self.subscriber.link
-            ):
+                return tuple(out for output in self.asks.on_request(link, ask) for out in self._handle_request(output))
+            case protocol_events.FrameReceived(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
                 self._take_excerpt(excerpt)
                 return ()
             case protocol_events.Disconnected(link):
@@ -227,15 +221,9 @@ class Follower:
             case requests.RequestReceived(verb=operations.RETRY.name):
                 return (*self.answer(output.link, output.id, ""), Retry())
             case requests.RequestReceived(verb=operations.RESTART.name):
-                return (
-                    Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
-                )
+                return (Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),)
             case requests.RequestReceived(verb=operations.MAY_RESTART.name):
-                return (
-                    RestartQuery(
-                        names.RoleName(output.data.decode(errors="replace")), output.link, output.id
-                    ),
-                )
+                return (RestartQuery(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),)
             case requests.RequestReceived():
                 return self.answer(output.link, output.id, "not_allowed")
             case protocol_events.Send():
@@ -290,9 +278,7 @@ def desired_roles(
     roles = _placed_roles(expanded, server, node)
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
-    return tuple(
-        _desired_role(active_references.resolve(expanded, placed, active), server) for placed in roles
-    )
+    return tuple(_desired_role(active_references.resolve(expanded, placed, active), server) for placed in roles)
 
 
 def _desired_role(placed: expansion.PlacedRole, server: names.ServerName) -> events.DesiredRole:

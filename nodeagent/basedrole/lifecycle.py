@@ -74,9 +74,7 @@ class Machine:
                 return () if slot is None else slot.restart(now)
             case events.StopAll(is_pause=is_pause):
                 self._ending = True
-                return [
-                    output for item in self.slots.values() for output in item.stop(now, is_pause=is_pause)
-                ]
+                return [output for item in self.slots.values() for output in item.stop(now, is_pause=is_pause)]
             case events.Tick():
                 return [output for item in self.slots.values() for output in item.tick(now)]
             case _:
@@ -114,9 +112,7 @@ class Machine:
         for name, slot in sorted(self.slots.items()):
             slot.addresses = event.addresses
             outputs += slot.note_confirmation(wanted.get(name), is_unconfirmed=event.view.is_unconfirmed)
-            outputs += slot.set_desired(
-                wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, "")
-            )
+            outputs += slot.set_desired(wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, ""))
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):
                 outputs.append(events.NotifyConfigured(name, event.view))
         return outputs
@@ -126,9 +122,7 @@ class Machine:
             return ()
         wanted = [slot for slot in self.slots.values() if slot.desired is not None]
         self._outages = {slot.name: self._outages.get(slot.name) or outage.OutageTracker() for slot in wanted}
-        removed = [
-            slot.ack() for slot in self.slots.values() if slot.desired is None and slot.drain_timeout_s
-        ]
+        removed = [slot.ack() for slot in self.slots.values() if slot.desired is None and slot.drain_timeout_s]
         return self._report_roles([*(self._ack(slot, now) for slot in wanted), *removed])
 
     def _report_draining(self) -> tuple[events.AckReady, ...]:

@@ -100,7 +100,9 @@ class RoleRunner:
 
     @property
     def announces_health(self) -> bool:
-        """Whether the role is one of Tiercast's own that call `Context.changed`, so that polling is only a safety net."""
+        """Whether the role is one of Tiercast's own that call `Context.changed`, so that polling is only a
+        safety net.
+        """
         return self._life is not None and getattr(self._life.instance, "announces_health", False) is True
 
     def poll_health(self) -> None:
@@ -197,9 +199,7 @@ class RoleRunner:
         if self._life is not None and (wait := getattr(self._life.instance, "wait_for_dependents", None)):
             await wait()
 
-    async def _run_with_timeout(
-        self, operation: Awaitable[events.RoleInput], within_s: float
-    ) -> events.RoleInput:
+    async def _run_with_timeout(self, operation: Awaitable[events.RoleInput], within_s: float) -> events.RoleInput:
         try:
             with anyio.fail_after(within_s):
                 return await operation
@@ -294,9 +294,7 @@ class RoleRunner:
         try:
             await anyio.to_thread.run_sync(memory.write, name, data)
         except OSError as problem:
-            log.warning(
-                "cannot store the last good parameters", role=self.name, reason=redaction.reason(problem)
-            )
+            log.warning("cannot store the last good parameters", role=self.name, reason=redaction.reason(problem))
 
     def _start_background_task(self, life: RoleInstance, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()
@@ -334,6 +332,4 @@ class RoleRunner:
 
 
 def _describe_exception(error: Exception) -> str:
-    return (
-        f"the role {role_errors.describe_unexpected(error)} (the log of its worker process has the details)"
-    )
+    return f"the role {role_errors.describe_unexpected(error)} (the log of its worker process has the details)"

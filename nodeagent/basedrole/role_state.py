@@ -162,7 +162,9 @@ class RoleMachine:
     def note_confirmation(
         self, wanted: events.DesiredRole | None, *, is_unconfirmed: bool
     ) -> tuple[events.RoleOutput, ...]:
-        """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before `set_desired`."""
+        """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before
+        `set_desired`.
+        """
         in_use = (self.running, self._trying, self.desired)
         self._unconfirmed = tuple(one for one in self._unconfirmed if one in in_use)
         if is_unconfirmed:
@@ -299,14 +301,10 @@ class RoleMachine:
             case role.Health.PROGRESSING | role.Health.DEGRADED:
                 if self._overdue:
                     detail = f"not healthy within {self._patience_s:g} s: {report.detail or report.code}"
-                    return self._make_ack(
-                        messages.Level.APPLIED, messages.Outcome.FAILED, "ready_timeout", detail
-                    )
+                    return self._make_ack(messages.Level.APPLIED, messages.Outcome.FAILED, "ready_timeout", detail)
                 return self._make_ack(messages.Level.APPLIED, messages.Outcome.OK, report.code, report.detail)
 
-    def _make_ack(
-        self, level: messages.Level, outcome: messages.Outcome, code: str, detail: str
-    ) -> messages.RoleAck:
+    def _make_ack(self, level: messages.Level, outcome: messages.Outcome, code: str, detail: str) -> messages.RoleAck:
         as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.desired
         health = str(self._report.health) if as_wanted else ""
         in_use = [one for one in (self._earlier, self.running) if one is not None]
@@ -337,8 +335,7 @@ class RoleMachine:
         parameters no longer use come first.
         """
         running, wanted = (
-            secret_references.of_params({} if one is None else one.params)
-            for one in (self.running, self.desired)
+            secret_references.of_params({} if one is None else one.params) for one in (self.running, self.desired)
         )
         secrets = (*sorted(running - wanted), *sorted(running & wanted))
         return tuple(reference.pin for reference in secrets[: ack_bounds.PINS])
@@ -347,11 +344,7 @@ class RoleMachine:
         if self.running is None:
             return "the role is not running"
         if self.running == self.desired:
-            return (
-                "the role is being stopped"
-                if self.phase is Phase.STOPPING
-                else "the new parameters are running"
-            )
+            return "the role is being stopped" if self.phase is Phase.STOPPING else "the new parameters are running"
         which = "last good" if self.running in (self.good, self._with_new_secrets(self.good)) else "previous"
         return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
@@ -399,11 +392,7 @@ class RoleMachine:
         return None if renewed in (earlier, self.desired, *self._rejected) else renewed
 
     def _with_references(self, earlier: events.DesiredRole) -> events.DesiredRole:
-        return (
-            earlier
-            if self.desired is None
-            else fallback.with_references(earlier, self.desired, self.addresses)
-        )
+        return earlier if self.desired is None else fallback.with_references(earlier, self.desired, self.addresses)
 
     def _reconcile_stopped_role(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.desired is None:
@@ -469,12 +458,7 @@ class RoleMachine:
         if report.code != role.EARLIER_RUN:
             self._earlier = None
         is_untried = self.running in (self.desired, self._with_new_secrets(self.good))
-        if (
-            report.health is role.Health.FAILED
-            and self.phase is Phase.UP
-            and is_untried
-            and self._has_fallback()
-        ):
+        if report.health is role.Health.FAILED and self.phase is Phase.UP and is_untried and self._has_fallback():
             return self._fall_back(report.code, report.detail, now)
         remembered = self._save_params_if_healthy()
         self._set_timers(now)
@@ -492,9 +476,7 @@ class RoleMachine:
         database has a new password, the replicas that have not restarted cannot stand in for such a role.
         """
         is_client = (
-            self.desired is not None
-            and self.desired.references
-            and not fallback.is_stateful_program(self.desired)
+            self.desired is not None and self.desired.references and not fallback.is_stateful_program(self.desired)
         )
         return bool(is_client and self._has_fallback() and self._with_new_secrets(self.good))
 

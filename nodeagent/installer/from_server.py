@@ -149,9 +149,7 @@ def main(token: str, addresses: list[Address], pinned: dict[str, Any]) -> None:
         options = install.parse(release, arguments)
         again = [token, addresses, globals().get("r", b"").decode(), environment]  # `r` is this script
         install.repeat_with_sudo(options, ["-Ic", _AGAIN, *arguments], json.dumps(again).encode())
-        files = _download_and_yield_files(
-            token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}"
-        )
+        files = _download_and_yield_files(token, addresses, index, options.prefix / f"download-{pinned['digest'][:12]}")
         install.install_once(index, files, options)
         if pinned["joins"]:
             install.join(options, [f"--at={_format_address(address)}" for address in addresses], token)

@@ -100,7 +100,10 @@ def check(release: dict[str, Any]) -> None:
     if release.get("python"):
         is_served = f"{platform.machine()}-{release['python']}" in release["platforms"]
         is_served = is_served and sys.version_info >= (3, 9) and sys.maxsize > 2**32
-        hint = "run the installer with a 64-bit Python 3.9 or newer, or build the release with `make dist ARCHITECTURES=...`"
+        hint = (
+            "run the installer with a 64-bit Python 3.9 or newer, or build the release with `make dist "
+            "ARCHITECTURES=...`"
+        )
     else:
         is_served = is_standard and this_platform() in release["platforms"]
         hint = "use another Python, or a release that carries its own Python"
@@ -149,9 +152,7 @@ def check_role_types(folder: pathlib.Path, earlier: Iterable[pathlib.Path]) -> N
     needed = {}
     for python in earlier:
         with contextlib.suppress(InstallError):  # an environment that no longer works runs no role
-            needed.update(
-                {name: row[0] for name, row in _probe_user_role_types(python).items() if not row[1]}
-            )
+            needed.update({name: row[0] for name, row in _probe_user_role_types(python).items() if not row[1]})
     found = _probe_user_role_types(folder / "bin" / "python")
     causes = {name: found.get(name, ["", "the package is not installed"])[1] for name in sorted(needed)}
     lost = [f"{name} of the package {needed[name]} ({cause})" for name, cause in causes.items() if cause]
@@ -170,9 +171,7 @@ def _current_python(prefix: pathlib.Path) -> list[pathlib.Path]:
     try:
         version = json.loads((prefix / "state.json").read_bytes())["current"]
     except (OSError, ValueError, LookupError, TypeError):
-        version = (
-            (prefix / "installed").read_text(encoding="ascii") if (prefix / "installed").exists() else ""
-        )
+        version = (prefix / "installed").read_text(encoding="ascii") if (prefix / "installed").exists() else ""
     return [prefix / "versions" / version / "bin" / "python"] if version else []
 
 
@@ -222,9 +221,7 @@ def place(
     try:
         remaining = iter(contents)
         for name, size, digest in release["files"]:
-            _write_verified_file(
-                scratch / "release" / name, next(remaining), (size, digest), reusable.get(digest)
-            )
+            _write_verified_file(scratch / "release" / name, next(remaining), (size, digest), reusable.get(digest))
         (scratch / "release" / INDEX).write_bytes(index)
         (scratch / "release" / INDEX).chmod(0o444)
         _make_environment(scratch, folder, release)
@@ -298,11 +295,7 @@ def _write_verified_file(
 
 def _interpreter(folder: pathlib.Path, release: dict[str, Any]) -> pathlib.Path:
     """Return the interpreter of the version in `folder`, outside its virtual environment."""
-    return (
-        folder / "python" / "bin" / f"python{release['python']}"
-        if release.get("python")
-        else _stable_python_path()
-    )
+    return folder / "python" / "bin" / f"python{release['python']}" if release.get("python") else _stable_python_path()
 
 
 def _write_venv_settings(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
@@ -387,9 +380,7 @@ def _activate_version(folder: pathlib.Path) -> None:
     launcher["replace"](prefix / launcher["INSTALLED"], folder.name.encode(), 0o644)
     say(f"installed  Tiercast {folder.name} in {prefix}")
     if lock is None:
-        say(
-            f"note       the running server switches to {folder.name}, unless `tiercast upgrade` has set its version"
-        )
+        say(f"note       the running server switches to {folder.name}, unless `tiercast upgrade` has set its version")
 
 
 def _link(prefix: pathlib.Path) -> None:
@@ -410,9 +401,7 @@ def start(options: argparse.Namespace) -> None:
     running.
     """
     if not (options.dir / "identity").is_dir():
-        raise InstallError(
-            f"no server found in {options.dir}\nhint: add --dir with the server's data directory"
-        )
+        raise InstallError(f"no server found in {options.dir}\nhint: add --dir with the server's data directory")
     command, directory = options.prefix / "bin" / "tiercast", ("--dir", options.dir)
     has_systemd = SYSTEMD.is_dir() and os.geteuid() == 0 and not options.local_address
     agent = _running_agent_pid(options.dir)
@@ -425,9 +414,7 @@ def start(options: argparse.Namespace) -> None:
     words = ["server", "run", *directory, *_local_address_arguments(options)]
     unit = _systemd_unit_of(agent) if agent and has_systemd else ""
     if agent == 1 or (unit and not _is_tiercast_written_unit(unit)):
-        say(
-            f"next       make {unit or 'the container'} run {command} instead of the earlier command, and restart it"
-        )
+        say(f"next       make {unit or 'the container'} run {command} instead of the earlier command, and restart it")
         return
     if agent and not unit:  # `server install --now` restarts a unit
         earlier = os.fsdecode(pathlib.Path(f"/proc/{agent}/cmdline").read_bytes()).split("\0")
@@ -548,12 +535,7 @@ def repeat_with_sudo(options: argparse.Namespace, arguments: list[str], data: by
     apply only to the line's first command.
     """
     place = options.prefix if options.prefix.exists() else options.prefix.parent
-    if (
-        os.geteuid()
-        and str(options.prefix) == PREFIX
-        and not os.access(place, os.W_OK)
-        and shutil.which("sudo")
-    ):
+    if os.geteuid() and str(options.prefix) == PREFIX and not os.access(place, os.W_OK) and shutil.which("sudo"):
         say(f"note       only root may write to {PREFIX}, so the installation continues with sudo")
         sys.exit(_run("sudo", sys.executable, *arguments, "--dir", options.dir, data=data))
 

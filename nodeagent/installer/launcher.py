@@ -220,9 +220,7 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
         return code
     journal = os.fstat(2)
     priority = "<3>" if os.environ.get("JOURNAL_STREAM") == f"{journal.st_dev}:{journal.st_ino}" else ""
-    sys.stderr.write(
-        f"{priority}version {state['current']} failed, returning to {state['previous']}: {cause}\n"
-    )
+    sys.stderr.write(f"{priority}version {state['current']} failed, returning to {state['previous']}: {cause}\n")
     with contextlib.suppress(OSError):
         write(prefix, given_up(state, cause))
         return SWITCH

@@ -13,8 +13,6 @@ from nodeagent.main import run_server
 if __name__ == "__main__":
     os.umask(0o077)
     try:
-        run_server.adopt(
-            settings.ServerDirectoryLayout(sys.argv[1]), authority.decode_bundle(sys.stdin.buffer.read())
-        )
+        run_server.adopt(settings.ServerDirectoryLayout(sys.argv[1]), authority.decode_bundle(sys.stdin.buffer.read()))
     except errors.TiercastError as error:
         sys.exit(f"error: {error.message}\nhint: {error.hint}")

@@ -145,7 +145,7 @@ def _try_bind(address: str, port: int) -> OSError | None:
     return None
 
 
-# --- clock --------------------------------------------------------------------------------------------------------------
+# --- clock ------------------------------------------------------------------------------------------------------------
 
 
 def _check_clocks(request: CheckOptions, clock: effects.Clock) -> list[CheckResult]:
@@ -159,9 +159,7 @@ def _check_clocks(request: CheckOptions, clock: effects.Clock) -> list[CheckResu
     return rows
 
 
-def _compare_clocks(
-    place: join_client.ServerAddress, local_address: str | None, clock: effects.Clock
-) -> CheckResult:
+def _compare_clocks(place: join_client.ServerAddress, local_address: str | None, clock: effects.Clock) -> CheckResult:
     """Compare this machine's clock with the clock of a server. The server's identity is not verified."""
     name = f"clock of {place}"
     try:
@@ -181,7 +179,7 @@ def _compare_clocks(
     return CheckResult(name, state, detail, hint)
 
 
-# --- disk and descriptors -----------------------------------------------------------------------------------------------
+# --- disk and descriptors ---------------------------------------------------------------------------------------------
 
 
 def _nearest_existing(root: pathlib.Path) -> pathlib.Path:
@@ -203,7 +201,9 @@ def _check_space(root: pathlib.Path) -> CheckResult:
     place = _nearest_existing(root)
     free = shutil.disk_usage(place).free
     detail = f"{free / 2**30:.1f} GiB free at {place}"
-    hint = "a server needs about 100 MiB for its configuration cache and logs; a coordinator needs a few GiB for its store"
+    hint = (
+        "a server needs about 100 MiB for its configuration cache and logs; a coordinator needs a few GiB for its store"
+    )
     return CheckResult(
         "disk space", FAIL if free < FREE_FAIL_BYTES else WARN if free < FREE_WARN_BYTES else OK, detail, hint
     )
@@ -266,9 +266,7 @@ def _file_system(place: pathlib.Path) -> str:
 def _check_open_file_limit() -> CheckResult:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit_text = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
-    hint = (
-        f"raise the limit, for example with LimitNOFILE=65536 in the systemd unit (the hard limit is {hard})"
-    )
+    hint = f"raise the limit, for example with LimitNOFILE=65536 in the systemd unit (the hard limit is {hard})"
     enough = soft == resource.RLIM_INFINITY or soft >= DESCRIPTORS_WARN
     state = OK if enough else WARN if soft >= DESCRIPTORS_FAIL else FAIL
     return CheckResult("descriptors", state, f"{limit_text} per process", hint)

@@ -1,4 +1,5 @@
-"""`tiercast server clean`: deletes the data that a program left in `state/<role>/` after its role was removed from this server.
+"""`tiercast server clean`: deletes the data that a program left in `state/<role>/` after its role was removed from this
+server.
 
 Data is deleted only on request, for one named role at a time, and never while another role uses it.
 """
@@ -83,23 +84,16 @@ def format_leftover_table(layout: settings.ServerDirectoryLayout, present: froze
     leftovers = {role: path for role, path in data_directories(layout).items() if role not in present}
     if not leftovers:
         return "no removed role has left data on this server"
-    renamed = {
-        identity: name for name, identity in _state_directories_by_name(layout).items() if name != identity
-    }
+    renamed = {identity: name for name, identity in _state_directories_by_name(layout).items() if name != identity}
     return "\n".join(
-        f"{renamed.get(role, role):<24}{format_size(size_bytes(path)):>12}  {path}"
-        for role, path in leftovers.items()
+        f"{renamed.get(role, role):<24}{format_size(size_bytes(path)):>12}  {path}" for role, path in leftovers.items()
     )
 
 
 def _state_directories_by_name(layout: settings.ServerDirectoryLayout) -> dict[str, str]:
     """Return the state directory for each name under which it is known: its own, and that of its last role."""
     folders = data_directories(layout)
-    last = {
-        name: identity
-        for identity, name in state_links.last_names(layout.state).items()
-        if identity in folders
-    }
+    last = {name: identity for identity, name in state_links.last_names(layout.state).items() if identity in folders}
     return last | {identity: identity for identity in folders}
 
 
@@ -126,9 +120,7 @@ def delete_removed_role_data(
         raise errors.RefusedError(f"{folder} is a link to {folder.readlink()}", hint=hint)
     shared = shared_data.find_shared(layout.state, identity)
     if use := next(
-        _describe_remaining_references(
-            layout, folder, present, {link for links in shared.values() for link in links}
-        ),
+        _describe_remaining_references(layout, folder, present, {link for links in shared.values() for link in links}),
         "",
     ):
         raise errors.InUseError(
@@ -138,9 +130,7 @@ def delete_removed_role_data(
     users = wording.listing(sorted({link.parent.name for links in shared.values() for link in links}))
     exception = f", except for {wording.listing(shared)}, which it shared with {users}" if shared else ""
     if not sure:
-        click.confirm(
-            f"permanently delete {folder} ({format_size(size_bytes(folder))}){exception}?", abort=True
-        )
+        click.confirm(f"permanently delete {folder} ({format_size(size_bytes(folder))}){exception}?", abort=True)
     shared_data.move_shared_files_out(layout.state, identity, present)
     size = format_size(size_bytes(folder))
     safe_files.remove_tree(folder, layout.state)

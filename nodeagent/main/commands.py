@@ -37,9 +37,7 @@ class _PluginCommandGroup(command_group.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         points = importlib.metadata.entry_points(group=GROUP)
         name = cmd_name.removeprefix(own_packages.PREFIX)
-        point = own_packages.find(points, cmd_name, builtin=False) or own_packages.find(
-            points, name, builtin=True
-        )
+        point = own_packages.find(points, cmd_name, builtin=False) or own_packages.find(points, name, builtin=True)
         if point is None:
             return super().get_command(ctx, name)
         command: click.Command = point.load()
@@ -49,11 +47,7 @@ class _PluginCommandGroup(command_group.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         own = own_packages.find(importlib.metadata.entry_points(group=GROUP), args[0], builtin=False)
-        if (
-            own is not None
-            and not ctx.resilient_parsing
-            and self.get_command(ctx, own_packages.PREFIX + own.name)
-        ):
+        if own is not None and not ctx.resilient_parsing and self.get_command(ctx, own_packages.PREFIX + own.name):
             click.echo(own_packages.warning("tiercast server", own), err=True)
         return super().resolve_command(ctx, args)
 
@@ -82,21 +76,30 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Server
 @click.option(
     "--identity",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Create the server from this identity file, which `server enroll` wrote. This option is needed only for the server's first start.",
+    help=(
+        "Create the server from this identity file, which `server enroll` wrote. This option is needed only for the "
+        "server's first start."
+    ),
 )
 @click.option(
     "--at",
     "places",
     multiple=True,
     metavar="HOST:PORT",
-    help="Also try this address to reach the system. Use this option if none of the server's stored addresses is still valid. Can be repeated.",
+    help=(
+        "Also try this address to reach the system. Use this option if none of the server's stored addresses is still "
+        "valid. Can be repeated."
+    ),
 )
 @join_commands.LOCAL_ADDRESS
 @join_commands.PROXY
 @click.option(
     "--stop-nodes",
     is_flag=True,
-    help="Stop the worker processes too on SIGTERM. If the server runs as PID 1 of a container, SIGTERM always stops the worker processes.",
+    help=(
+        "Stop the worker processes too on SIGTERM. If the server runs as PID 1 of a container, SIGTERM always stops "
+        "the worker processes."
+    ),
 )
 def run(
     directory: str | None,
@@ -165,7 +168,10 @@ def metrics(directory: str | None) -> None:
 @click.option(
     "--on-shutdown",
     is_flag=True,
-    help="Stop the server only if systemd is shutting the machine down. The unit that `server install` writes uses this option.",
+    help=(
+        "Stop the server only if systemd is shutting the machine down. The unit that `server install` "
+        "writes uses this option."
+    ),
 )
 @yes_option.accepted
 def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
@@ -193,7 +199,8 @@ def retry(directory: str | None) -> None:
     """Retry the roles and revisions that failed or were rejected on this server."""
     ask_server(directory, "retry")
     click.echo(
-        f"retrying the roles and revisions that failed or were rejected; check the result with `tiercast server status{settings.dir_option(directory)}`",
+        "retrying the roles and revisions that failed or were rejected; check the result with `tiercast server "
+        f"status{settings.dir_option(directory)}`",
         err=True,
     )
 
@@ -257,18 +264,14 @@ def _print_status(result: dict[str, Any]) -> None:
     from coordinator.support import group_states  # noqa: PLC0415 as above
 
     click.echo(f"server    {result['server']} ({result['state']}, site {result['site'] or '-'})")
-    click.echo(
-        f"accepted  {result['accepted']} {result['digest'][:12]} {result['level']} {result['outcome']}"
-    )
+    click.echo(f"accepted  {result['accepted']} {result['digest'][:12]} {result['level']} {result['outcome']}")
     if result["detail"]:
         click.echo(f"reason    {result['detail']}")
     if result.get("program"):
         click.echo(f"program   {result['program']}")
     click.echo(f"parent    {result['parent'] or 'not connected'}")
     if result["turned_away"]:
-        click.echo(
-            f"          {''.join(item if item.isprintable() else '?' for item in result['turned_away'])}"
-        )
+        click.echo(f"          {''.join(item if item.isprintable() else '?' for item in result['turned_away'])}")
     if result["stale_since_s"] is not None:
         click.echo(f"stale     no heartbeat from the coordinator for {result['stale_since_s']:.0f} s")
     if result["certificate_until"]:

@@ -67,12 +67,13 @@ def wait_for_exit(
     `within_s` seconds, not counting the time in which a program drains.
     """
     pause = threading.Event()
-    deadline = stop_deadline.DrainAwareDeadline(
-        layout.nodes, within_s, clock.SystemClock().monotonic, on_draining
-    )
+    deadline = stop_deadline.DrainAwareDeadline(layout.nodes, within_s, clock.SystemClock().monotonic, on_draining)
     while _is_locked(layout):
         if deadline.has_passed():
-            hint = f"check what is still running with `tiercast server status --dir {layout.quoted_root}`, or read the server's logs"
+            hint = (
+                "check what is still running with `tiercast server status --dir "
+                f"{layout.quoted_root}`, or read the server's logs"
+            )
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(POLL_INTERVAL_S)
 

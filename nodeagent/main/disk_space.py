@@ -40,6 +40,4 @@ def translate_full_disk(directory: pathlib.Path, again: str) -> Iterator[None]:
 
 
 def no_space_error(directory: pathlib.Path, again: str) -> errors.NoSpaceError:
-    return errors.NoSpaceError(
-        f"the disk that holds {directory} is full", hint=f"free some space, then {again}"
-    )
+    return errors.NoSpaceError(f"the disk that holds {directory} is full", hint=f"free some space, then {again}")

@@ -26,9 +26,7 @@ def mark_all() -> None:
     """
     if not is_supported():
         return
-    set_count = ctypes.PYFUNCTYPE(None, ctypes.c_void_p, ctypes.c_ssize_t)(
-        ("_Py_SetRefcnt", ctypes.pythonapi)
-    )
+    set_count = ctypes.PYFUNCTYPE(None, ctypes.c_void_p, ctypes.c_ssize_t)(("_Py_SetRefcnt", ctypes.pythonapi))
     pending = gc.get_objects()
     while pending:
         item = pending.pop()

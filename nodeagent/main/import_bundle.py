@@ -39,9 +39,7 @@ def run(
     server does not wait for its maintenance window.
     """
     if not layout.identity.is_dir():
-        raise errors.NotFoundError(
-            f"no server found in {layout.root}", hint="pass the server's directory with --dir"
-        )
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
     try:
         bundle = _pass_bundle_to_agent(layout, identity, path)
@@ -83,8 +81,7 @@ def _job_reports(layout: settings.ServerDirectoryLayout) -> bundle_forwarder.Job
     """Ask the server agent and the site relay for the current results of their servers' jobs."""
     files, reports = disk.DirectoryDisk(layout.root), bundle_forwarder.JobReports()
     expected = {
-        bundle_forwarder.JOBS + name.removeprefix(bundle_forwarder.ACKS)
-        for name in files.names(bundle_forwarder.ACKS)
+        bundle_forwarder.JOBS + name.removeprefix(bundle_forwarder.ACKS) for name in files.names(bundle_forwarder.ACKS)
     }
     for name in files.names(bundle_forwarder.JOBS):
         files.remove(name)
@@ -127,9 +124,7 @@ def _pass_bundle_to_agent(
         parts = bundle_file.verify_and_list_parts(file)
         files.write(bundle_forwarder.INCOMING, b"".join(bundle_file.read_part_blocks(file, parts[0])))
         try:
-            code, response = control_client.request_with_code(
-                layout, identity.cluster, operations.IMPORT.name
-            )
+            code, response = control_client.request_with_code(layout, identity.cluster, operations.IMPORT.name)
         finally:
             files.remove(bundle_forwarder.INCOMING)
         if code:
@@ -168,9 +163,7 @@ def _artifact_stores(
     return caches or [store.Store(layout.releases, read_only=True)]
 
 
-def _unpack_artifact(
-    file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]
-) -> None:
+def _unpack_artifact(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]) -> None:
     """Verify one artifact of a bundle file, and add the artifact to each of `stores` that does not have it yet."""
     for destination in stores:
         if destination.has(part.name):
@@ -190,7 +183,9 @@ def _wait_for_site_servers(
     timeout_s: float,
     opened: names.ServerId | None,
 ) -> Acks:
-    """Wait until every server has finished or waits for its window. The server `opened` is about to leave its window."""
+    """Wait until every server has finished or waits for its window. The server `opened` is about to leave
+    its window.
+    """
     deadline = time.monotonic() + timeout_s
     while True:
         acks = bundle_forwarder.newest_acks(layout.root)

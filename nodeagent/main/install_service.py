@@ -42,12 +42,11 @@ class Systemd(msgspec.Struct, frozen=True):
         if process.returncode:
             lines = (process.stderr or process.stdout).strip().splitlines()
             hint = (
-                f"run `journalctl -e -u {words[-1]}` to see the unit's log"
-                if words[0] in {"restart", "stop"}
-                else ""
+                f"run `journalctl -e -u {words[-1]}` to see the unit's log" if words[0] in {"restart", "stop"} else ""
             )
             raise errors.RefusedError(
-                f"`systemctl {' '.join(words)}` failed with exit code {process.returncode}: {lines[0] if lines else 'no reason given'}",
+                f"`systemctl {' '.join(words)}` failed with exit code {process.returncode}: "
+                f"{lines[0] if lines else 'no reason given'}",
                 hint=hint,
             )
         return process.stdout
@@ -97,9 +96,7 @@ def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Itera
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     has_launcher = release.running_folder() is not None
-    unit = systemd_unit.Unit(
-        command_path(), str(root), _service_user(root, user), machine.version(), has_launcher
-    )
+    unit = systemd_unit.Unit(command_path(), str(root), _service_user(root, user), machine.version(), has_launcher)
     _check_no_conflicting_unit(machine, wanted)
     programs = machine.units / control_group.programs_unit_name(wanted.name)
     if os.path.lexists(programs) and not _is_programs_unit(programs):
@@ -113,9 +110,7 @@ def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Itera
     holder = lock.holder_pid(root)
     if wanted.now and holder is not None and not running:
         hint = f"stop the server with `kill {holder}`, which leaves its programs running, and run this command again"
-        raise errors.InUseError(
-            f"the server is already running outside systemd, as process {holder}", hint=hint
-        )
+        raise errors.InUseError(f"the server is already running outside systemd, as process {holder}", hint=hint)
     _write(path, systemd_unit.render(unit))
     yield f"wrote    {path}: {unit.program} runs the server in {root} as {unit.user}"
     _write(programs, systemd_unit.render_programs_unit(unit))
@@ -139,9 +134,7 @@ def uninstall(machine: Systemd, wanted: InstallOptions) -> Iterator[str]:
     path = machine.units / wanted.name
     served = _server_directory(path)
     if not os.path.lexists(path):
-        raise errors.NotFoundError(
-            f"the unit file {path} does not exist", hint="pass the name of the unit with --unit"
-        )
+        raise errors.NotFoundError(f"the unit file {path} does not exist", hint="pass the name of the unit with --unit")
     if served is None:
         raise _foreign_unit_error(path)
     if served != str(wanted.layout.root):
@@ -191,9 +184,7 @@ def command_path() -> str:
     invoked_path = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
     result = pathlib.Path(invoked_path or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
     if not os.access(result, os.X_OK):
-        raise errors.NotFoundError(
-            f"the tiercast command was not found at {result}", hint="install tiercast with pip"
-        )
+        raise errors.NotFoundError(f"the tiercast command was not found at {result}", hint="install tiercast with pip")
     return str(result)
 
 
@@ -224,12 +215,13 @@ def _service_user(root: pathlib.Path, user: str | None) -> str:
 def check_rights(machine: Systemd) -> None:
     """Raise `NotFoundError` without systemd, and `NotAllowedError` unless this user may change units."""
     if not machine.booted.is_dir():
-        hint = "configure your service manager to run `tiercast server run`; --dry-run prints the systemd unit as a reference"
+        hint = (
+            "configure your service manager to run `tiercast server run`; --dry-run prints the systemd "
+            "unit as a reference"
+        )
         raise errors.NotFoundError("systemd is not running on this machine", hint=hint)
     if os.geteuid() != 0:
-        raise errors.NotAllowedError(
-            "only root may install a service", hint="run the command again with sudo"
-        )
+        raise errors.NotAllowedError("only root may install a service", hint="run the command again with sudo")
 
 
 def _check_no_conflicting_unit(machine: Systemd, wanted: InstallOptions) -> None:

@@ -94,9 +94,7 @@ class _TlsSession:
                 return outcome
 
 
-def _connect(
-    place: ServerAddress, local_address: str | None, proxy: http_proxy.Proxy | None
-) -> socket.socket:
+def _connect(place: ServerAddress, local_address: str | None, proxy: http_proxy.Proxy | None) -> socket.socket:
     """Connect through the proxy, or directly if there is none or the proxy fails. Raises `OSError` on failure."""
     source, failure = (local_address, 0) if local_address else None, ""
     if proxy is not None:
@@ -131,9 +129,7 @@ class JoinConnection:
                 self._session.handshake()
                 self.greeting = join_messages.decode_greeting(self._receive_frame())
             except (OSError, EOFError, ValueError) as error:
-                raise errors.UnreachableError(
-                    f"cannot connect to {place}: {_describe_error(error)}"
-                ) from error
+                raise errors.UnreachableError(f"cannot connect to {place}: {_describe_error(error)}") from error
             opened.pop_all()
 
     def __enter__(self) -> Self:
@@ -151,7 +147,10 @@ class JoinConnection:
         try:
             return join_lines.verify_server(pin, self.greeting.roots, self._session.certificate())
         except errors.IdentityError as error:
-            hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
+            hint = (
+                "check that the join token was created by this system after its last CA rotation, and that no other "
+                "program listens at this address"
+            )
             raise errors.IdentityError(f"{self.endpoint}: {error.message}", hint=hint) from error
 
     def send_request(self, request: join_messages.Request) -> join_messages.Answer:
@@ -163,9 +162,7 @@ class JoinConnection:
             self._session.send(join_messages.encode_frame(request))
             return join_messages.decode_answer(self._receive_frame())
         except (OSError, EOFError) as error:
-            raise errors.UnreachableError(
-                f"{self.endpoint} did not respond: {_describe_error(error)}"
-            ) from error
+            raise errors.UnreachableError(f"{self.endpoint} did not respond: {_describe_error(error)}") from error
 
     def _receive_frame(self) -> bytes:
         size = int.from_bytes(self._session.receive(join_messages.HEADER_BYTES), "big")

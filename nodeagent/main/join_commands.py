@@ -32,14 +32,19 @@ LOCAL_ADDRESS = click.option(
     "--local-address",
     default=None,
     callback=_validate_address,
-    help="Use this source address for outgoing connections. This option is needed if several servers share one machine.",
+    help=(
+        "Use this source address for outgoing connections. This option is needed if several servers share one machine."
+    ),
 )
 PROXY = click.option(
     "--proxy",
     default=None,
     envvar="TIERCAST_PROXY",
     metavar="URL",
-    help="Reach other sites through this HTTP proxy (or TIERCAST_PROXY). The server stores the setting; an empty value removes it.",
+    help=(
+        "Reach other sites through this HTTP proxy (or TIERCAST_PROXY). The server stores the setting; "
+        "an empty value removes it."
+    ),
 )
 STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
@@ -59,9 +64,7 @@ def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
     metavar="HOST:PORT",
     help="Join through this address: the coordinator, a site relay or any server of the system (repeatable).",
 )
-@click.option(
-    "--timeout", default="2m", show_default=True, help="How long to keep retrying if no server responds."
-)
+@click.option("--timeout", default="2m", show_default=True, help="How long to keep retrying if no server responds.")
 @click.option("--any-clock", is_flag=True, help="Join even if this machine's clock is wrong.")
 @click.option("--quiet", is_flag=True, help="Do not print the command that starts the server.")
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
@@ -150,12 +153,11 @@ def leave(directory: str | None, *, yes: bool) -> None:
 
     layout = _layout(directory)
     report = leave_system.dry_run(layout)
-    _print(
-        f"server {report.name} will leave the system permanently; its name can then be given to another machine"
-    )
+    _print(f"server {report.name} will leave the system permanently; its name can then be given to another machine")
     if report.placed:
         _print(
-            f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be shown as not installed"
+            f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be "
+            "shown as not installed"
         )
     if report.backlog:
         _print(f"warning: {report.backlog}; the server cannot deliver them after it has left")

@@ -105,9 +105,7 @@ def join(layout: settings.ServerDirectoryLayout, wanted: JoinOptions, means: Dep
     identity = authority.Identity(grant.server_id, cluster, key_pem, grant.certificate_pem, grant.ca_pem)
     others = tuple(item for item in wanted.places if item != place)
     addresses = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
-    bundle = authority.EnrollmentBundle(
-        identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses))
-    )
+    bundle = authority.EnrollmentBundle(identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses)))
     proxy_setting.store(layout.root, wanted.proxy)
     root.write(LINE_FILE, wanted.line.id.encode())
     run_server.adopt(layout, bundle)
@@ -180,7 +178,10 @@ def _obtain_grant(
         pause_s = next(pauses_s)
         wait_s = dependencies.random.uniform(pause_s / 2, pause_s)
         if dependencies.clock.monotonic() + wait_s > deadline:
-            hint = "run the command again with the same join token; if the address has changed, pass any server of the system with --at"
+            hint = (
+                "run the command again with the same join token; if the address has changed, pass any server of the "
+                "system with --at"
+            )
             raise errors.NoCoordinatorError(f"{last_error} (waited {wanted.timeout_s:g} s)", hint=hint)
         dependencies.sleep(wait_s)
 
@@ -218,9 +219,7 @@ def _request_grant(
         raise _rejection_error(place, answer)
     grant = _verify_grant(wanted.line, cluster, public, answer.data)
     if grant.ca_pem != ca_pem:
-        raise errors.IdentityError(
-            f"{place}: the certificate was not issued by the CA named in the join token"
-        )
+        raise errors.IdentityError(f"{place}: the certificate was not issued by the CA named in the join token")
     return cluster, grant
 
 
@@ -228,9 +227,7 @@ def _build_join_request(
     wanted: JoinOptions, key_pem: bytes, cluster: names.ClusterId, clock: effects.Clock
 ) -> tuple[join_messages.Request, bytes]:
     csr = x509.load_pem_x509_csr(certificates.signing_request(key_pem, "joining"))
-    public = csr.public_key().public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
+    public = csr.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     wall = 0.0 if wanted.any_clock else clock.wall()
     proof = join_lines.request_proof(wanted.line, cluster, public, wall)
     der = csr.public_bytes(serialization.Encoding.DER)
@@ -247,9 +244,7 @@ def _rejection_error(place: join_client.ServerAddress, answer: join_messages.Ans
         problem = join_messages.Problem()
     if answer.code in errors.RECOVERABLE:
         error_type = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
-        return error_type(
-            f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else "")
-        )
+        return error_type(f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else ""))
     kind = _BY_CODE.get(answer.code, errors.NotAllowedError)
     return kind(problem.detail or f"{place} rejected the request ({answer.code})", hint=problem.hint)
 
@@ -271,7 +266,5 @@ def _verify_grant(
     if not join_lines.proofs_equal(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
         raise errors.SignatureError("the response did not come from the system that created this join token")
     grant = join_messages.decode_grant(sealed.grant)
-    _verify_membership(
-        signing.Keyring.from_trusted_bundle(grant.trust, cluster), grant.admission, grant.server_id
-    )
+    _verify_membership(signing.Keyring.from_trusted_bundle(grant.trust, cluster), grant.admission, grant.server_id)
     return grant

@@ -88,9 +88,7 @@ def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Leav
         return msgspec.json.decode(data, type=join_messages.LeaveResponse)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         hint = f"the server has left the system; delete {layout.root} manually"
-        raise errors.DamagedError(
-            f"{LEFT_FILE} cannot be read: {redaction.reason(error)}", hint=hint
-        ) from error
+        raise errors.DamagedError(f"{LEFT_FILE} cannot be read: {redaction.reason(error)}", hint=hint) from error
 
 
 def check_no_unfinished_leave(layout: settings.ServerDirectoryLayout) -> None:
@@ -125,14 +123,15 @@ def _deregister(layout: settings.ServerDirectoryLayout, report: Callable[[str], 
     try:
         response = _ask_coordinator(layout, rehearse=False)
     except errors.TiercastError as problem:
-        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.quoted_root}`"
+        hint = (
+            "the worker processes were stopped, but nothing else was changed; run the command again, or restart the "
+            f"worker processes with `tiercast server retry --dir {layout.quoted_root}`"
+        )
         raise type(problem)(problem.message, hint=hint) from problem
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(response))
 
 
-def _ask_coordinator(
-    layout: settings.ServerDirectoryLayout, *, rehearse: bool
-) -> join_messages.LeaveResponse:
+def _ask_coordinator(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.LeaveResponse:
     """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the request is a
     dry run.
 
@@ -194,18 +193,14 @@ def remaining_paths(layout: settings.ServerDirectoryLayout) -> list[pathlib.Path
 
 def _identity(layout: settings.ServerDirectoryLayout) -> authority.Identity:
     if not layout.identity.is_dir():
-        raise errors.NotFoundError(
-            f"no server found in {layout.root}", hint="pass the server's directory with --dir"
-        )
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
     return authority.Identity.load(disk.DirectoryDisk(layout.root))
 
 
 def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> join_messages.LeaveResponse:
     identity = _identity(layout)
     public, signature = join_lines.sign_leave(identity.key_pem, identity.cluster, identity.server_id)
-    request = join_messages.encode(
-        join_messages.LeaveRequest(identity.server_id, public, signature, rehearse)
-    )
+    request = join_messages.encode(join_messages.LeaveRequest(identity.server_id, public, signature, rehearse))
     claim = claims.read(layout.root, identity.server_id)
     carried = join_messages.encode(join_messages.RelayedRequest(identity.server_id, request, claim))
     code, answer = control_client.request_with_code(layout, identity.cluster, join_messages.LEAVE, carried)
@@ -220,9 +215,7 @@ def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> jo
 
 
 def _rejection_error(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:
-    elsewhere = (
-        f"or run `tiercast server expel {identity.server_id}` on another machine and delete this directory"
-    )
+    elsewhere = f"or run `tiercast server expel {identity.server_id}` on another machine and delete this directory"
     if code == requests.LOST:
         return errors.UnknownOutcomeError(
             "the connection was lost before the coordinator responded",

@@ -66,9 +66,7 @@ class Node:
         self._launcher = launcher.LinuxLauncher(bound=True)
         catalogue = role_types.with_builtin_job(role_types.load_from(role_entry_points()))
         self._follower = follower.Follower(
-            follower.NodeIdentity(
-                given.cluster, given.server, given.node, given.boot, given.trust, given.socket
-            ),
+            follower.NodeIdentity(given.cluster, given.server, given.node, given.boot, given.trust, given.socket),
             lambda: compatibility.is_server_in_mode_0_1(given.server_directory),
             lambda kind: kind in catalogue and catalogue[kind].reads_document,
         )
@@ -203,9 +201,7 @@ class Node:
         _LOG.info("node acks", **facts)
         self._marks.publish(
             (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),
-            ready_marks.Progress(
-                ack.version, *self._host.start_order_dependencies(), self._host.draining_roles
-            ),
+            ready_marks.Progress(ack.version, *self._host.start_order_dependencies(), self._host.draining_roles),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 

@@ -84,14 +84,10 @@ def plan(
         install_service.check_rights(machine)
     for folder in (layout.root, prefix):
         if folder is not None and folder.exists() and not os.access(folder, os.W_OK | os.X_OK):
-            raise errors.NotAllowedError(
-                f"this user may not change {folder}", hint="run the command with sudo"
-            )
+            raise errors.NotAllowedError(f"this user may not change {folder}", hint="run the command with sudo")
     has_server = (layout.identity / "server.pem").is_file() or (layout.root / lock.FILE).is_file()
     if not (has_server or units or (prefix and not others)):
-        raise errors.NotFoundError(
-            f"no server found in {layout.root}", hint="pass the server's directory with --dir"
-        )
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
     is_coordinator = has_server and (layout.store.exists() or (layout.identity / "authority").exists())
     patterns = (*DATA, *SERVER) if delete_data else () if is_coordinator else SERVER
     return Plan(layout, units, has_server, patterns if has_server else (), prefix, others)
@@ -157,15 +153,9 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
     if deleted:
         report(f"deleted  the server in {layout.root}")
     if layout.identity in deleted:
-        report(
-            "next     unless this machine was a clone, revoke the server with `tiercast server expel NAME`"
-        )
+        report("next     unless this machine was a clone, revoke the server with `tiercast server expel NAME`")
     if kept := leave_system.remaining_paths(layout):
-        names = (
-            wording.listing(path.name for path in kept)
-            if wanted.patterns
-            else "the coordinator's data and keys"
-        )
+        names = wording.listing(path.name for path in kept) if wanted.patterns else "the coordinator's data and keys"
         report(f"kept     {names} in {layout.root}")
     else:
         (layout.root / lock.FILE).unlink(missing_ok=True)

@@ -31,16 +31,17 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
     except errors.NotAllowedError:
         raise errors.NotAllowedError(
             "the server agent itself still runs an older version",
-            hint="restart the server agent first (send it SIGTERM, then run `tiercast server run`); the worker processes keep running",
+            hint=(
+                "restart the server agent first (send it SIGTERM, then run `tiercast server run`); the worker "
+                "processes keep running"
+            ),
         ) from None
     timer, pause = clock.SystemClock(), threading.Event()
     deadline = timer.monotonic() + NODE_S
     while old:
         pause.wait(POLL_INTERVAL_S)
         now = _nodes(ask("status"))
-        if any(
-            role.get("code") == long_stops.DRAINING for item in now.values() for role in item.get("roles", ())
-        ):
+        if any(role.get("code") == long_stops.DRAINING for item in now.values() for role in item.get("roles", ())):
             deadline = timer.monotonic() + NODE_S
         for name in sorted(old):
             item = now.get(name)

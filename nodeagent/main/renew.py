@@ -24,6 +24,7 @@ def renew(directory: str | None, *, new_key: bool) -> None:
 
     commands.ask_server(directory, "renew", b"new key" if new_key else b"")
     click.echo(
-        f"requested a new certificate; it will be issued as soon as the coordinator is reachable; check the result with `tiercast server status{settings.dir_option(directory)}`",
+        "requested a new certificate; it will be issued as soon as the coordinator is reachable; check the result "
+        f"with `tiercast server status{settings.dir_option(directory)}`",
         err=True,
     )

@@ -21,9 +21,7 @@ _HINT = "restore identity/ from a backup, or join the server again"
 _LOG = logs.Log("servershell")
 
 
-def repair(
-    layout: settings.ServerDirectoryLayout, identity: authority.Identity, book: ledger.ConfigCache
-) -> bytes:
+def repair(layout: settings.ServerDirectoryLayout, identity: authority.Identity, book: ledger.ConfigCache) -> bytes:
     """Restore damaged identity files, and return the signed `trust` object to start with. Raises `DamagedError`
     if a file is lost and has no copy.
     """
@@ -47,9 +45,7 @@ def repair(
     return trust
 
 
-def _load_or_restore_trust(
-    root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None
-) -> bytes:
+def _load_or_restore_trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes | None) -> bytes:
     for raw, is_repaired in ((root.read(authority.TRUST_FILE), False), (copy, True)):
         try:
             signing.Keyring.from_trusted_bundle(raw or b"", identity.cluster)
@@ -78,9 +74,7 @@ def _restore_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None
         _write(root, authority.JOINED_FILE, msgspec.json.encode(places), redaction.reason(error))
 
 
-def _write(
-    root: disk.DirectoryDisk, name: str, data: bytes, reason: str = "the file was empty or damaged"
-) -> None:
+def _write(root: disk.DirectoryDisk, name: str, data: bytes, reason: str = "the file was empty or damaged") -> None:
     root.write(name, data)
     _LOG.warning("restored an identity file from the local configuration cache", file=name, reason=reason)
 

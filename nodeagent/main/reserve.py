@@ -45,9 +45,7 @@ def refill_if_space(root: pathlib.Path) -> None:
 
 def _has_plenty_of_space(root: pathlib.Path) -> bool:
     disk = os.statvfs(root)
-    return disk.f_bavail * disk.f_frsize >= PLENTY_BYTES and (
-        not disk.f_files or disk.f_favail >= PLENTY_INODES
-    )
+    return disk.f_bavail * disk.f_frsize >= PLENTY_BYTES and (not disk.f_files or disk.f_favail >= PLENTY_INODES)
 
 
 def _is_disk_full(folder: pathlib.Path) -> bool:

@@ -26,9 +26,7 @@ FAILED, TIMED_OUT = 5, 6
 POLL_S = 0.2
 FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
 
-_DIR = click.option(
-    "--dir", "directory", help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
-)
+_DIR = click.option("--dir", "directory", help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).")
 
 
 class _AgentClient:
@@ -49,9 +47,7 @@ class _AgentClient:
 
         status = msgspec.json.decode(self.ask("status"), type=server_status.Status)
         roles = {role.role: (node.node, role) for node in status.nodes for role in node.roles}
-        copies = [
-            role for role in roles if role_copies.is_qualified_name(name, role, status.server, status.site)
-        ]
+        copies = [role for role in roles if role_copies.is_qualified_name(name, role, status.server, status.site)]
         if name not in roles and len(copies) == 1:
             return roles[copies[0]]
         if name not in roles:
@@ -67,9 +63,7 @@ class _AgentClient:
         return roles[name]
 
 
-def _parse_duration_option(
-    _context: click.Context, _parameter: click.Parameter, text: str | None
-) -> float | None:
+def _parse_duration_option(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
     try:
         return None if text is None else units.parse_duration_s(text)
     except ValueError:
@@ -119,9 +113,7 @@ def logs(
         except LookupError:
             raise errors.NotFoundError(f"{role} has no previous run on this server") from None
         for line in page.lines:
-            moment = (
-                "-" if line.at is None else f"{dt.datetime.fromtimestamp(line.at, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
-            )
+            moment = "-" if line.at is None else f"{dt.datetime.fromtimestamp(line.at, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
             click.echo(f"{moment:<20}  {_printable(line.text)}")
         if not page.more and not follow:
             return
@@ -166,11 +158,7 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
         has_failed = failed_since is not None and elapsed_s - failed_since >= FAILED_S
         if has_failed or elapsed_s >= timeout:
             break
-    outcome = (
-        "failed after the restart"
-        if has_failed
-        else f"is not ready after {durations.format_duration(elapsed_s)}"
-    )
+    outcome = "failed after the restart" if has_failed else f"is not ready after {durations.format_duration(elapsed_s)}"
     click.echo(f"error: {role} {outcome}: {_printable(state.detail or state.health)}", err=True)
     click.echo(f"  hint: run `tiercast server logs {role}{server.option}` to see the role's output", err=True)
     return FAILED if has_failed else TIMED_OUT
@@ -199,16 +187,10 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
     try:
         code = folder.submit(request)
     except OSError as error:
-        raise errors.NoSpaceError(
-            f"cannot store the request to run the job: {redaction.reason(error)}"
-        ) from error
+        raise errors.NoSpaceError(f"cannot store the request to run the job: {redaction.reason(error)}") from error
     if code:
-        not_ready = (
-            f"the job is not ready ({_printable(state.detail)})" if state.detail else "the job is not ready"
-        )
-        reason = (
-            "too many runs of the job are already queued" if code == job_messages.QUEUE_FULL else not_ready
-        )
+        not_ready = f"the job is not ready ({_printable(state.detail)})" if state.detail else "the job is not ready"
+        reason = "too many runs of the job are already queued" if code == job_messages.QUEUE_FULL else not_ready
         raise errors.RefusedError(
             f"cannot run {role}: {reason}",
             hint=f"run `tiercast server status{server.option}` to see the state of the job",
@@ -217,7 +199,8 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
         time.sleep(POLL_S)
     if result is None or result.run is None:
         raise errors.UnknownOutcomeError(
-            f"the result of the job's run is no longer stored; run `tiercast server logs {role}{server.option}` to see its output"
+            "the result of the job's run is no longer stored; run `tiercast server logs "
+            f"{role}{server.option}` to see its output"
         )
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:
@@ -239,9 +222,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
               help="Write the receipt to this file [default: FILE.receipt].")  # fmt: skip
 @click.option("--timeout", callback=_parse_duration_option, default="5m", show_default=True, metavar="DURATION",
               help="Wait this long for the site's servers before writing the receipt.")  # fmt: skip
-@click.option(
-    "--now", is_flag=True, help="Let this server start the revision outside its maintenance window."
-)
+@click.option("--now", is_flag=True, help="Let this server start the revision outside its maintenance window.")
 @yes_option.accepted
 def import_(
     directory: str | None,
@@ -280,7 +261,8 @@ def open_window(directory: str | None) -> int:
     revision = operations.OPEN_WINDOW.decode_response(server.ask(operations.OPEN_WINDOW.name))
     if revision:
         click.echo(
-            f"revision {revision} no longer waits for the window; follow it with `tiercast server status{server.option}`"
+            f"revision {revision} no longer waits for the window; follow it with `tiercast server "
+            f"status{server.option}`"
         )
     else:
         click.echo("no revision is waiting on this server")

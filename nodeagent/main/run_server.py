@@ -72,9 +72,7 @@ def load_agent_env(layout: settings.ServerDirectoryLayout, local_address: str | 
     trust = repair_identity.repair(layout, identity, shell.open_cache(layout))
     joined = repair_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     system = clock.SystemClock()
-    env = driver.DriverEnv(
-        system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
-    )
+    env = driver.DriverEnv(system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address)
     parents = tuple(events.Parent(names.ServerName(""), address, port) for address, port in joined)
     processes = launcher.LinuxLauncher()
     return shell.AgentEnv(
@@ -171,7 +169,10 @@ def run(
     Nothing is created in either case.
     """
     if not layout.identity.is_dir():
-        hint = "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an enrolled server with --identity"
+        hint = (
+            "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an "
+            "enrolled server with --identity"
+        )
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     leave_system.check_no_unfinished_leave(layout)
     os.umask(0o077)  # all files created here are private to this user
@@ -183,9 +184,7 @@ def run(
     logs.configure(form=settings.read(os.environ).log_form, level=log_level, journal=is_journal)
     if reserve.release(layout.root):
         _LOG.error("the disk is full, so the server starts with its reserve", directory=str(layout.root))
-    with disk_space.translate_full_disk(
-        layout.root, f"run `tiercast server run --dir {layout.quoted_root}` again"
-    ):
+    with disk_space.translate_full_disk(layout.root, f"run `tiercast server run --dir {layout.quoted_root}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
         with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout):
@@ -218,12 +217,8 @@ def _run_retrying_on_shortage(
         else:
             return installer_launcher.SWITCH if switching.is_set() else 0
         if begun.is_set() or not is_waiting:
-            remedy = (
-                "free some disk space" if disk_space.is_disk_full_error(resource_error) else "fix the cause"
-            )
-            hint = (
-                f"{remedy}; the server agent will resume automatically, and its worker processes keep running"
-            )
+            remedy = "free some disk space" if disk_space.is_disk_full_error(resource_error) else "fix the cause"
+            hint = f"{remedy}; the server agent will resume automatically, and its worker processes keep running"
             _LOG.error(shortage, directory=str(layout.root), hint=hint)
         begun.clear()
         is_waiting = True
@@ -303,9 +298,7 @@ async def _end_on_signal(
             return
 
 
-async def _feed_watchdog(
-    agent: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager
-) -> None:
+async def _feed_watchdog(agent: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager) -> None:
     """Send watchdog notifications from the server's event loop, so that the service manager notices if the loop
     hangs.
     """

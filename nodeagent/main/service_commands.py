@@ -92,9 +92,7 @@ def uninstall(
         click.echo(line)
 
 
-def _purge(
-    layout: settings.ServerDirectoryLayout, unit: str, *, dry_run: bool, delete_data: bool, yes: bool
-) -> None:
+def _purge(layout: settings.ServerDirectoryLayout, unit: str, *, dry_run: bool, delete_data: bool, yes: bool) -> None:
     from nodeagent.main import install_service, purge  # noqa: PLC0415 as above
 
     plan = purge.plan(install_service.MACHINE, layout, unit, delete_data=delete_data)

@@ -27,9 +27,7 @@ from nodeagent.supervision import fork_protocol, process_title
 COMMAND = "server-agent"
 COMMAND_LINE = "coordinator.cli.main"
 """The module that reports errors. The agent loads it only after an error, because it needs almost 2 MiB."""
-_NOT_RESTORABLE = re.compile(
-    r"PYTHON(?!DONTWRITEBYTECODE$|UNBUFFERED$)|LD_|GLIBC_|MALLOC_|OPENSSL_|CRYPTOGRAPHY_|$"
-)
+_NOT_RESTORABLE = re.compile(r"PYTHON(?!DONTWRITEBYTECODE$|UNBUFFERED$)|LD_|GLIBC_|MALLOC_|OPENSSL_|CRYPTOGRAPHY_|$")
 """Matches the environment variables that Python or a library reads as it loads, and a variable without a name."""
 _PROCESS_NAME = pathlib.Path("/proc/self/comm")
 _STREAMS = (0, 1, 2)
@@ -47,9 +45,7 @@ def restart(directory: pathlib.Path, options: Mapping[str, object]) -> None:
             json.dump([options, sys.orig_argv, sys.argv, dict(os.environ), name], file)
             file.seek(0)
             os.set_inheritable(file.fileno(), True)
-            blocked = signal.pthread_sigmask(
-                signal.SIG_BLOCK, {signal.SIGINT}
-            )  # or Ctrl-C prints a traceback
+            blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # or Ctrl-C prints a traceback
             try:
                 _execute(directory, file.fileno())
             finally:

@@ -33,7 +33,8 @@ def stop(layout: settings.ServerDirectoryLayout, report: Callable[[str], None], 
         report("stopping: first the worker processes, then the server agent")
         return True
     report(
-        f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent"
+        f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then "
+        "stopping the server agent"
     )
     control_client.wait_for_exit(
         layout,
@@ -53,9 +54,7 @@ def _agent_responds(layout: settings.ServerDirectoryLayout) -> bool:
 
 
 def _running(layout: settings.ServerDirectoryLayout) -> dict[str, pathlib.Path]:
-    return {
-        folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find_processes(folder)
-    }
+    return {folder.name: folder for folder in sorted(layout.nodes.glob("*")) if orphans.find_processes(folder)}
 
 
 def _stop_without_agent(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> bool:

@@ -123,7 +123,8 @@ WantedBy=multi-user.target
 
 def render_programs_unit(unit: Unit) -> str:
     """Return the text of the companion unit, which stays active while the server agent is stopped, and therefore
-    stops the programs at shutdown. If possible, it also holds their cgroups (see `nodeagent.supervision.control_group`).
+    stops the programs at shutdown. If possible, it also holds their cgroups (see
+    `nodeagent.supervision.control_group`).
     """
     program, directory = _quote(unit.program), _quote(unit.directory, dollar="$$")
     service = _HOLDS_CGROUPS if unit.has_programs_unit else "Type=oneshot\nRemainAfterExit=yes\n"

@@ -19,13 +19,9 @@ _ASKS = {False: b'{"watch": "view"}\n', True: b'{"watch": "document"}\n'}
 
 
 @click.command()
-@click.option(
-    "--local", is_flag=True, help="Watch the server on this machine. To watch keys, use `kv watch`."
-)
+@click.option("--local", is_flag=True, help="Watch the server on this machine. To watch keys, use `kv watch`.")
 @click.option("--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast).")
-@click.option(
-    "--document", is_flag=True, help="After each change, print the whole configuration as one line of JSON."
-)
+@click.option("--document", is_flag=True, help="After each change, print the whole configuration as one line of JSON.")
 @click.option("--once", is_flag=True, help="Print the current state once and exit.")
 @click.option("-o", "form", type=click.Choice(["table", "json"]), default="table")
 def watch(directory: str | None, form: str, *, local: bool, document: bool, once: bool) -> int:
@@ -84,6 +80,8 @@ def _lines(layout: settings.ServerDirectoryLayout, ask: bytes, *, once: bool) ->
 def _table(line: bytes) -> Iterator[str]:
     view = msgspec.json.decode(line)
     place = f"site {view['site']}" if view["site"] else view["state"]
-    yield f"revision {view['revision']}  digest {view['digest'][:12] or '-'}  {view['server'] or 'no name yet'} ({place})"
+    yield (
+        f"revision {view['revision']}  digest {view['digest'][:12] or '-'}  {view['server'] or 'no name yet'} ({place})"
+    )
     for name, role in view["roles"].items():
         yield f"  {name}  {role['type']}  {role['node'] or 'disabled'}"

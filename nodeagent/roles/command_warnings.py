@@ -16,9 +16,7 @@ Place = tuple[str | int, ...]
 _SHELLS = frozenset(("sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "zsh", "ssh", "su"))
 _OPERATORS = frozenset(("|", "||", "&&", ">", ">>", "<", "2>&1"))
 _COMPARING = frozenset(("[", "expr", "test"))
-_VARIABLE = re.compile(
-    r"(?:^|[=:])(\$(?:\{[A-Z_][A-Z0-9_]*\}|\([A-Z_][A-Z0-9_]*\)|[A-Z_][A-Z0-9_]*))(?=$|[/:,])"
-)
+_VARIABLE = re.compile(r"(?:^|[=:])(\$(?:\{[A-Z_][A-Z0-9_]*\}|\([A-Z_][A-Z0-9_]*\)|[A-Z_][A-Z0-9_]*))(?=$|[/:,])")
 _QUOTES = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"
 """The typographic quotes that word processors substitute for straight ones."""
 _ODD = ("\n~", "\n$", "=$", ":$")
@@ -28,9 +26,7 @@ patterns, `for_command` has nothing to warn about.
 _BY_SHELL = 'run the command through a shell, as in [sh, -c, "exec PROGRAM $HOME/data"]'
 
 
-def for_program(
-    command: Sequence[str], environment: Mapping[str, str], directory: str
-) -> Iterator[role.Doubt]:
+def for_program(command: Sequence[str], environment: Mapping[str, str], directory: str) -> Iterator[role.Doubt]:
     """Yield the warnings about a program's command and environment variables. Most roles have no warnings, so the
     detailed checks run only if a quick scan finds something suspicious.
     """
@@ -64,9 +60,7 @@ def for_command(place: Place, words: Sequence[str], directory: str) -> Iterator[
         split = f"write each argument as a separate list item: [{', '.join(program.split())}]"
         yield role.Doubt((*place, 0), f"the program name {program!r} contains a space", split)
     if "/" in program and program[0] not in "/{~$" and not directory:
-        message = (
-            f"{program} is a relative path, so it is looked up in the role's state directory on the server"
-        )
+        message = f"{program} is a relative path, so it is looked up in the role's state directory on the server"
         hint = "use an absolute path, or {files}/NAME for one of the role's own files"
         yield role.Doubt((*place, 0), message, hint)
     for index, word in enumerate(words):
@@ -94,9 +88,7 @@ def _check_shell_syntax(place: Place, word: str, *, operators: bool) -> Iterator
             place, "~ is not expanded, because the command does not run in a shell", "use an absolute path"
         )
     elif "$" in word and (match := _VARIABLE.search(word)):
-        yield role.Doubt(
-            place, f"{match[1]} is not expanded, because the command does not run in a shell", _BY_SHELL
-        )
+        yield role.Doubt(place, f"{match[1]} is not expanded, because the command does not run in a shell", _BY_SHELL)
     elif operators and word in _OPERATORS:
         yield role.Doubt(
             place,

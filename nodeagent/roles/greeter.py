@@ -42,9 +42,7 @@ class GreeterRole:
         else:
             self._report = role.Report(role.Health.HEALTHY)
 
-    async def apply(
-        self, old: greeter_params.GreeterParams, new: greeter_params.GreeterParams
-    ) -> role.Applied:
+    async def apply(self, old: greeter_params.GreeterParams, new: greeter_params.GreeterParams) -> role.Applied:
         """Apply a new greeting in place, or ask for a restart if the port has changed."""
         if old.port != new.port:
             return role.RestartNeeded(f"port {old.port} -> {new.port}")

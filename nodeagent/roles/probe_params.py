@@ -24,16 +24,16 @@ class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     path: Annotated[
         str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=2000, examples=["/health", "/ready?full=1"])
     ] = "/"
-    host: Annotated[
-        str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255, examples=["shop.example.com"])
-    ] = ""
+    host: Annotated[str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255, examples=["shop.example.com"])] = ""
     """The `Host` header. The default is the probe's address and port."""
     status: tuple[Annotated[int, msgspec.Meta(ge=100, le=599)], ...] = ()
     """The accepted status codes. The default is any code from 200 to 399."""
 
 
 class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A check of whether a program is ready or healthy. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
+    """A check of whether a program is ready or healthy. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and
+    `done`.
+    """
 
     tcp: Port | None = None
     """The probe succeeds if the program accepts connections on this port."""

@@ -111,9 +111,7 @@ class ProcessRole:
         if await self._supervisor.wait_for_state(*STARTED) is machine.State.BACKOFF:
             raise role.RoleRefusedError("cannot_start", self._start_failure)
 
-    async def apply(
-        self, old: process_params.ProcessParams, new: process_params.ProcessParams
-    ) -> role.Applied:
+    async def apply(self, old: process_params.ProcessParams, new: process_params.ProcessParams) -> role.Applied:
         """Apply new parameters to the running program. If only its files have changed and the program has a
         `reload` signal, write the files and send the signal. If any other change affects the program, ask for a
         restart.
@@ -190,10 +188,7 @@ class ProcessRole:
         if check is None or not self._is_running():
             return ""
         return (
-            await probes.run(
-                self._program, process_params.Ready(exec=check.exec, timeout=RESTART_CHECK_TIMEOUT)
-            )
-            or ""
+            await probes.run(self._program, process_params.Ready(exec=check.exec, timeout=RESTART_CHECK_TIMEOUT)) or ""
         )
 
     @property
@@ -218,7 +213,9 @@ class ProcessRole:
             return role.Report(role.Health.HEALTHY, role.STOP_IGNORED, detail)
         wanted = self._program.params.limits.open_files or 0
         if report == readiness.HEALTHY and self._program.open_files < wanted:
-            detail = f"limits.open_files was lowered from {wanted} to this server's hard limit of {self._program.open_files}"
+            detail = (
+                f"limits.open_files was lowered from {wanted} to this server's hard limit of {self._program.open_files}"
+            )
             return role.Report(role.Health.HEALTHY, role.LIMIT_LOWERED, detail)
         return report
 
@@ -243,9 +240,7 @@ class ProcessRole:
         self._activity = activity.ModeController(control, present)
         return self._activity
 
-    def _standby_command_changed(
-        self, old: process_params.ProcessParams, new: process_params.ProcessParams
-    ) -> bool:
+    def _standby_command_changed(self, old: process_params.ProcessParams, new: process_params.ProcessParams) -> bool:
         """Return whether this instance must restart because its `standby` command has changed. The active instance
         does not run that command and is not affected.
         """
@@ -311,9 +306,7 @@ class ProcessRole:
             self._program = previous
             self._signal(wanted.params.reload)
             self._watch.handle(readiness.ReloadReverted())
-            raise role.RoleRefusedError(
-                "reload_not_taken", outcome.describe(wanted.params.applied[0], RELOAD_TAKEN_S)
-            )
+            raise role.RoleRefusedError("reload_not_taken", outcome.describe(wanted.params.applied[0], RELOAD_TAKEN_S))
 
     def _signal(self, name: str) -> None:
         assert self._supervisor is not None
@@ -366,11 +359,7 @@ class ProcessRole:
 
     def _command(self) -> effects.Command:
         params = self._program.params
-        return (
-            self._program.command(params.command)
-            if self._activity is None
-            else self._activity.command(params)
-        )
+        return self._program.command(params.command) if self._activity is None else self._activity.command(params)
 
     async def _before_start(self) -> None:
         """Prepare a start of the program: set its resource limits, run `pre_start` and wait for the server's address.
@@ -463,15 +452,11 @@ class ProcessRole:
                 if self._activity is not None:
                     self._activity.on_start_failed()
                 sentence = f"{detail}; restarting in {retry_in_s or 0.0:g} s"
-                self._watch.handle(
-                    readiness.Idle(role.Report(role.Health.PROGRESSING, "restarting", sentence))
-                )
+                self._watch.handle(readiness.Idle(role.Report(role.Health.PROGRESSING, "restarting", sentence)))
             case machine.ReportDown():
                 pass
             case machine.CrashLooping(crashes=crashes, detail=detail):
-                sentence = describe_crash_loop(
-                    crashes, detail, self._log_excerpt(), daemonized=self._daemonized
-                )
+                sentence = describe_crash_loop(crashes, detail, self._log_excerpt(), daemonized=self._daemonized)
                 self._watch.handle(readiness.CrashLooping(sentence))
             case machine.Finished(status=0) if not self._daemonized:
                 finished.mark_done(self._program)
@@ -492,6 +477,4 @@ def describe_crash_loop(crashes: int, detail: str, quote: str = "", *, daemonize
     text = f"crashed {crashes} times in a row (last time: {detail}){quote}"
     if detail != machine.describe(0):
         return text
-    return text + (
-        DAEMONIZED if daemonized else "; if the program is meant to exit, set `ready: {done: true}`"
-    )
+    return text + (DAEMONIZED if daemonized else "; if the program is meant to exit, set `ready: {done: true}`")

@@ -61,8 +61,8 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     signal: str = "SIGTERM"
     timeout: Duration = f"{limits.STOP_TIMEOUT_S:g}s"
     scope: Literal["all", "main"] | None = None
-    """By default and with `all`, child processes get the signal one second after the main process. With `main`, they get it only
-    after the main process has exited.
+    """By default and with `all`, child processes get the signal one second after the main process. With `main`, they
+    get it only after the main process has exited.
     """
 
     def __post_init__(self) -> None:
@@ -154,9 +154,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     command: Annotated[
         tuple[str, ...],
-        msgspec.Meta(
-            min_length=1, description="The program and its arguments. The command does not run in a shell."
-        ),
+        msgspec.Meta(min_length=1, description="The program and its arguments. The command does not run in a shell."),
     ]
     environment: Annotated[
         dict[str, str], _description("Environment variables in addition to those that Tiercast sets.")
@@ -183,20 +181,17 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "The signal that makes the program reload its files. If set, a change of `files` needs no restart."
         ),
     ] = None
-    ready: Annotated[Ready, _description("The probe that determines when the program is ready.")] = Ready(
-        after="1s"
-    )
+    ready: Annotated[Ready, _description("The probe that determines when the program is ready.")] = Ready(after="1s")
     stop: Annotated[Stop, _description("How the program is stopped.")] = Stop()
     stateful: Annotated[
         bool,
-        _description(
-            "If true, a change that moves the role to another server is rejected (rules D4 and D10)."
-        ),
+        _description("If true, a change that moves the role to another server is rejected (rules D4 and D10)."),
     ] = False
     identity: Annotated[
         Name | None,
         _description(
-            "The name under which the role's data is stored, in `state/<identity>/`. The default is the role's first name, which Tiercast keeps through a rename."
+            "The name under which the role's data is stored, in `state/<identity>/`. The default is the role's first "
+            "name, which Tiercast keeps through a rename."
         ),
     ] = None
     group_identity: Annotated[
@@ -205,12 +200,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "The first name of the role's standby group. Tiercast sets this parameter when the group is renamed."
         ),
     ] = None
-    check: Annotated[
-        Words | None, _description("A command that validates new files before they are used.")
-    ] = None
-    applied: Annotated[
-        Words | None, _description("A command that exits with status 0 once a reload is complete.")
-    ] = None
+    check: Annotated[Words | None, _description("A command that validates new files before they are used.")] = None
+    applied: Annotated[Words | None, _description("A command that exits with status 0 once a reload is complete.")] = (
+        None
+    )
     health: Annotated[
         Ready | None,
         _description("The probe that runs once the program is ready. The default is the `ready` probe."),
@@ -233,14 +226,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     start_after: Annotated[
         Words,
         _description(
-            "Roles on the same server that must be ready before this program starts. Those roles are stopped after this program."
+            "Roles on the same server that must be ready before this program starts. Those roles are "
+            "stopped after this program."
         ),
     ] = ()
     user: Annotated[
         Account | None,
-        _description(
-            "The user that runs the program. To switch to another user, the server agent must run as root."
-        ),
+        _description("The user that runs the program. To switch to another user, the server agent must run as root."),
     ] = None
     group: Annotated[
         Account | None,
@@ -249,16 +241,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     umask: Annotated[Mode, _description("The file mode creation mask of the program.")] = "0077"
     nice: Annotated[
         int,
-        msgspec.Meta(
-            ge=-20, le=19, description="The CPU scheduling priority, from -20 (highest) to 19 (lowest)."
-        ),
+        msgspec.Meta(ge=-20, le=19, description="The CPU scheduling priority, from -20 (highest) to 19 (lowest)."),
     ] = 0
     io_priority: Annotated[
         Literal["idle", "low", "normal", "high"], _description("The disk I/O priority, as in ionice(1).")
     ] = "normal"
-    limits: Annotated[Limits, _description("Limits on the program's memory, CPU time and open files.")] = (
-        Limits()
-    )
+    limits: Annotated[Limits, _description("Limits on the program's memory, CPU time and open files.")] = Limits()
     drift: Annotated[
         Literal["report", "repair"],
         _description("Whether `files` that were modified on the server are reported or restored."),
@@ -266,56 +254,55 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     secrets: Annotated[
         dict[str, secret_params.Secret],
         _description(
-            "The program's secrets by key. `{secret:KEY}` is the path of a file with the value, and `{secret_value:KEY}` "
-            "is the value itself, in `files` and `environment`. This parameter requires `schema: tiercast/2`."
+            "The program's secrets by key. `{secret:KEY}` is the path of a file with the value, and "
+            "`{secret_value:KEY}` is the value itself, in `files` and `environment`. This parameter "
+            "requires `schema: tiercast/2`."
         ),
     ] = msgspec.field(default_factory=dict)
     keys: Annotated[
         tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=200)], ...],
         _description(
-            "The prefixes under which a program with its own `user` may read published keys, and write reported keys and outbox entries. This parameter requires `schema: tiercast/2`."
+            "The prefixes under which a program with its own `user` may read published keys, and write reported keys "
+            "and outbox entries. This parameter requires `schema: tiercast/2`."
         ),
     ] = ()
 
     standby: Annotated[
         Words | None,
         _description(
-            "The command that runs instead of `command` while another instance is active. `{active}` is the address of the active instance."
+            "The command that runs instead of `command` while another instance is active. `{active}` is the address "
+            "of the active instance."
         ),
     ] = None
     synced: Annotated[
         Words | None,
-        _description(
-            "A command that exits with status 0 while the standby has all the data of the active instance."
-        ),
+        _description("A command that exits with status 0 while the standby has all the data of the active instance."),
     ] = None
     promote: Annotated[
         Words | None,
         _description(
-            "A command that makes a running standby active. Without this command, the program is restarted with `command`."
+            "A command that makes a running standby active. Without this command, the program is "
+            "restarted with `command`."
         ),
     ] = None
     position: Annotated[
         Words | None,
         _description(
-            "A command that prints the replication position of a running standby, or of an active instance after it has "
-            "stopped. A switchover or move completes only if the standby has reached the old instance's position."
+            "A command that prints the replication position of a running standby, or of an active instance after it "
+            "has stopped. A switchover or move completes only if the standby has reached the old instance's position."
         ),
     ] = None
-    standby_on: Annotated[
-        Text | None, _description("A second server, on which the role runs as a standby.")
-    ] = None
+    standby_on: Annotated[Text | None, _description("A second server, on which the role runs as a standby.")] = None
     lease: Annotated[
         Duration | None,
         _description(
-            "How long the active instance of a `group` keeps running without contact with a majority of the group's voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
+            "How long the active instance of a `group` keeps running without contact with a majority of the group's "
+            "voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
         ),
     ] = None
     voters: Annotated[
         Voters | None,
-        _description(
-            "Which servers of the site vote on the lease of a `group`, besides the servers of its instances."
-        ),
+        _description("Which servers of the site vote on the lease of a `group`, besides the servers of its instances."),
     ] = None
     data_directory: Annotated[
         Text | None,
@@ -351,27 +338,23 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         )
         if any("\0" in text for text in texts):
             raise ValueError(
-                "a command, an environment variable or the working directory contains a NUL character, which is not allowed"
+                "a command, an environment variable or the working directory contains a NUL character, "
+                "which is not allowed"
             )
         artifact_references.validate_parameter(self.artifacts)
-        if self.directory and not self.directory.startswith(
-            ("/", *(f"{{artifact:{key}}}" for key in self.artifacts))
-        ):
-            raise ValueError(
-                f"directory must be an absolute path such as /srv/web, but it is {self.directory!r}"
-            )
+        if self.directory and not self.directory.startswith(("/", *(f"{{artifact:{key}}}" for key in self.artifacts))):
+            raise ValueError(f"directory must be an absolute path such as /srv/web, but it is {self.directory!r}")
         if self.reload is not None:
             signal_number(self.reload)
         for name in self.files:
             if FILE_NAME.fullmatch(name) is None:
                 raise ValueError(
-                    f"invalid file name {name!r}: use at most 100 letters, digits, '.', '_' and '-', and do not begin with '.' or '-'"
+                    f"invalid file name {name!r}: use at most 100 letters, digits, '.', '_' and '-', and do not begin "
+                    "with '.' or '-'"
                 )
         for name in self.environment:
             if not name or "=" in name or "\0" in name:
-                raise ValueError(
-                    f"invalid environment variable name {name!r}: a name must not be empty or contain '='"
-                )
+                raise ValueError(f"invalid environment variable name {name!r}: a name must not be empty or contain '='")
         self._validate_newer_params()
 
     def _validate_newer_params(self) -> None:
@@ -388,7 +371,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             for placeholder in placeholders.find_unknown(words):
                 if placeholder not in known:
                     raise ValueError(
-                        f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
+                        f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are "
+                        f"{', '.join(f'{{{n}}}' for n in known)}"
                     )
         if self.health is not None and not self.health.is_repeatable:
             raise ValueError("the health probe must be a tcp, exec or http probe, because it runs repeatedly")
@@ -419,7 +403,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         least_s = durations.seconds(self.stop.timeout) + LEASE_ABOVE_STOP_S
         if self.lease is not None and 0 < durations.seconds(self.lease) < least_s:
             raise ValueError(
-                f"lease is too short: {self.lease} (minimum {least_s:g}s, which is stop.timeout plus {LEASE_ABOVE_STOP_S:g}s)"
+                f"lease is too short: {self.lease} (minimum {least_s:g}s, which is stop.timeout plus "
+                f"{LEASE_ABOVE_STOP_S:g}s)"
             )
 
 
@@ -462,9 +447,7 @@ def ports(params: role.Params) -> tuple[int, ...]:
     """
     assert isinstance(params, ProcessParams)
     probes = (params.ready, params.health)
-    return tuple(
-        dict.fromkeys(probe.port for probe in probes if probe is not None and probe.port is not None)
-    )
+    return tuple(dict.fromkeys(probe.port for probe in probes if probe is not None and probe.port is not None))
 
 
 def is_stateful(params: role.Params) -> bool:
@@ -490,16 +473,15 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
 _UNCHECKED = role.Doubt(
     ("standby",),
     "without `synced`, it is not known whether the standby has the data, so the group is never protected",
-    'set `synced` to a command that succeeds while the standby is replicating, or to ["true"] if the program keeps no data',
+    'set `synced` to a command that succeeds while the standby is replicating, or to ["true"] if the '
+    "program keeps no data",
 )
 
 
 def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
     """Return warnings about probable mistakes in a program's commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
-    directory = (
-        params.directory or (params.pre_start and "{state}") or ""
-    )  # what `pre_start` makes is found there
+    directory = params.directory or (params.pre_start and "{state}") or ""  # what `pre_start` makes is found there
     return (
         *command_warnings.for_program(params.command, params.environment, directory),
         *_misspelled_placeholders(params),

@@ -25,9 +25,7 @@ class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
     environment: Annotated[
         str | None,
-        msgspec.Meta(
-            description="The name of an environment variable that also receives the secret's value."
-        ),
+        msgspec.Meta(description="The name of an environment variable that also receives the secret's value."),
     ] = None
 
 
@@ -35,9 +33,7 @@ def inserted_keys(text: str) -> frozenset[str]:
     """Return the keys of the secrets whose values a text inserts, in any encoding."""
     if "{secret" not in text:
         return frozenset()
-    return frozenset(
-        key for kind in secret_references.INSERTED for key in placeholders.names_of_kind(text, kind)
-    )
+    return frozenset(key for kind in secret_references.INSERTED for key in placeholders.names_of_kind(text, kind))
 
 
 def placeholder_values(value: bytes) -> dict[str, str]:
@@ -50,9 +46,7 @@ def placeholder_values(value: bytes) -> dict[str, str]:
     }
 
 
-def check(
-    secrets: Mapping[str, Secret], environment: Mapping[str, str], commands: Iterable[tuple[str, ...]]
-) -> None:
+def check(secrets: Mapping[str, Secret], environment: Mapping[str, str], commands: Iterable[tuple[str, ...]]) -> None:
     """Validate a program's `secrets` parameter. Raises `ValueError` if an entry is invalid, or if the value of a
     secret would appear in a command's arguments.
     """
@@ -61,9 +55,7 @@ def check(
     variables = set(environment)
     for key, secret in secrets.items():
         if _KEY.fullmatch(key) is None:
-            raise ValueError(
-                f"invalid key {key[:80]!r} in secrets: use at most 100 letters, digits, '_' and '-'"
-            )
+            raise ValueError(f"invalid key {key[:80]!r} in secrets: use at most 100 letters, digits, '_' and '-'")
         if secret.environment is None:
             continue
         if _VARIABLE.fullmatch(secret.environment) is None:
@@ -73,19 +65,16 @@ def check(
         variables.add(secret.environment)
     for key in (key for command in commands for word in command for key in inserted_keys(word)):
         raise ValueError(
-            f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see the command's arguments; "
-            f"pass the path of the secret's file with {{{PATH}:{key}}}, or use an environment variable"
+            f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see the command's "
+            f"arguments; pass the path of the secret's file with {{{PATH}:{key}}}, or use an environment variable"
         )
 
 
-def differ_in_files_only(
-    old: Mapping[str, Secret], new: Mapping[str, Secret], environment: Mapping[str, str]
-) -> bool:
+def differ_in_files_only(old: Mapping[str, Secret], new: Mapping[str, Secret], environment: Mapping[str, str]) -> bool:
     """Return whether a change of a program's secrets affects only files, so that the program can reload them
     without a restart. Changing a secret that is passed in an environment variable always needs a restart.
     """
     inserted = {key for text in environment.values() for key in inserted_keys(text)}
     return old.keys() == new.keys() and all(
-        old[key] == new[key] or not (key in inserted or old[key].environment or new[key].environment)
-        for key in new
+        old[key] == new[key] or not (key in inserted or old[key].environment or new[key].environment) for key in new
     )

@@ -125,7 +125,7 @@ class Renewer:
             else:
                 await ticks.wait(self._wake, 0.0 if now >= self._due_at else POLL_INTERVAL_S)
 
-    # --- when to renew -------------------------------------------------------------------------------------------------
+    # --- when to renew ------------------------------------------------------------------------------------------------
 
     def _needs_attention(self, own: credentials.Credentials) -> bool:
         return self._is_due(own) or self._certificate_details(own) != self._shown
@@ -144,9 +144,7 @@ class Renewer:
         _begins, until, public = self._parse(identity)
         ahead_s = self._machine.subscriber.freshness.ahead_s(wall, self._env.clock.monotonic())
         minutes = round(ahead_s / SKEW_S) * round(SKEW_S / 60)
-        return status.CertificateInfo(
-            signing.ca_short_id(identity.ca_pem), public, until, until < wall, minutes
-        )
+        return status.CertificateInfo(signing.ca_short_id(identity.ca_pem), public, until, until < wall, minutes)
 
     def _parse(self, identity: authority.Identity) -> tuple[float, float, str]:
         """Return the start and the end of the certificate's validity, and the public key."""
@@ -166,7 +164,7 @@ class Renewer:
         is_past_half = self._env.clock.wall() > (begins + ends) / 2
         return is_past_half and self._env.clock.monotonic() >= self._settled_until
 
-    # --- renewal -------------------------------------------------------------------------------------------------------
+    # --- renewal ------------------------------------------------------------------------------------------------------
 
     async def _try_renewal(self, own: credentials.Credentials) -> None:
         try:
@@ -203,9 +201,7 @@ class Renewer:
         await anyio.to_thread.run_sync(self._save_identity, identity)
         reconnect = own.is_expired or old.ca_pem != identity.ca_pem
         own.renew(identity)
-        if (
-            reconnect
-        ):  # few permissions left, or soon none: each server at its own time, before the old CA is removed
+        if reconnect:  # few permissions left, or soon none: each server at its own time, before the old CA is removed
             self._driver.act(self._machine.redial(now))
         self._last_renewal_ca = next(reversed(self._machine.content.trust.content.roots), b"")
         self._new_key = False
@@ -256,9 +252,7 @@ class Renewer:
         """
         body = self._machine.verifier.keyring.verify_update(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:
-            raise errors.IdentityError(
-                "the renewed certificate was issued by a CA that this server does not trust"
-            )
+            raise errors.IdentityError("the renewed certificate was issued by a CA that this server does not trust")
         subject = certificates.verify_identity(key, answer.certificate_pem, answer.ca_pem)
         if subject != (old.cluster, old.server_id):
             raise errors.IdentityError("the renewed certificate belongs to another server")

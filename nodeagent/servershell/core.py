@@ -62,9 +62,7 @@ _OUTWARD = (
     events.AskPartners,
 )
 _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
-ACK_DELAY_S = (
-    0.25  # each application's response to a revision would otherwise be an ack that crosses the site's line
-)
+ACK_DELAY_S = 0.25  # each application's response to a revision would otherwise be an ack that crosses the site's line
 _OWN = requests.Requester(None, 0)
 _NO_LINK = names.LinkId(0)
 
@@ -94,9 +92,7 @@ class Shell:
         self.me = me
         self.workers = node_set.WorkerSet()
         check = site_reader.check_readable
-        self.verifier = object_verifier.Verifier(
-            content, shelf, me.cluster, check, floor=floor, own=me.server_id
-        )
+        self.verifier = object_verifier.Verifier(content, shelf, me.cluster, check, floor=floor, own=me.server_id)
         self.verifier.patient = True
         self.verifier.enable_prefetch(lambda: self._admission_state is objects.AdmissionState.PLACED)
         self.revisions = running_set.RevisionTrackers(me.server_id, self.verifier, floor)
@@ -106,20 +102,18 @@ class Shell:
         self.subscriber = subscriber.Subscriber(me, self.verifier, boot)
         self.peers = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize_peer)
         excerpts = worker_excerpts.Excerpts(shelf, self.revisions.documents)
-        self._workers = worker_links.WorkerLinks(
-            me, self.verifier, self.workers, excerpts, lambda: self.admission
-        )
+        self._workers = worker_links.WorkerLinks(me, self.verifier, self.workers, excerpts, lambda: self.admission)
         self._copy_turns = copy_turns.CopyTurns(self._template_of, self._keep_of)
         self.below = self._workers.publisher
         self.router = routing.Router(self.subscriber, self.peers, self.below, self.workers)
         self.asks = self.router.asks
-        self._scheduler = scheduler.Schedulers(
-            self.revisions, self.subscriber, self.asks, self._workers.link_of
-        )
+        self._scheduler = scheduler.Schedulers(self.revisions, self.subscriber, self.asks, self._workers.link_of)
         self.groups: Callable[[], tuple[group_states.Group, ...]] = tuple
         """Returns the state of this server's standby groups."""
         self.upgrade: upgrade.Progress | None = None
-        """The state of this server's version, which the caller keeps up to date. It is None after a pip installation."""
+        """The state of this server's version, which the caller keeps up to date. It is None after a pip
+        installation.
+        """
         self.retries = 0
         """How often an operator has asked this agent to retry what has failed."""
         self.observers = 0
@@ -267,13 +261,9 @@ class Shell:
         """Verify and store the signed objects in a response from the coordinator, such as a membership record. The
         objects are handled as if a parent had sent them.
         """
-        return tuple(
-            self._route_outputs(self.verifier.on_offer(_NO_LINK, messages.Offer(objects_, None)), now)
-        )
+        return tuple(self._route_outputs(self.verifier.on_offer(_NO_LINK, messages.Offer(objects_, None)), now))
 
-    def answer(
-        self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
-    ) -> tuple[Output, ...]:
+    def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send the caller's response to a request. The state machine passed that request to the caller earlier, in
         a `RequestReceived` output.
         """
@@ -284,9 +274,7 @@ class Shell:
         output with the same `number`, which must be positive.
         """
         owner = requests.Requester(None, number)
-        return tuple(
-            self._route_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now)
-        )
+        return tuple(self._route_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
     @property
     def _admission_state(self) -> objects.AdmissionState | None:
@@ -297,11 +285,7 @@ class Shell:
     def prepared_body(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
         holding = self.verifier.holding
-        return (
-            self.verifier.bodies.get(holding.digest)
-            if holding.stage is prepared_body.DownloadStage.HELD
-            else None
-        )
+        return self.verifier.bodies.get(holding.digest) if holding.stage is prepared_body.DownloadStage.HELD else None
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""
@@ -310,13 +294,9 @@ class Shell:
 
     def _handle_connection_event(self, event: protocol_events.Input, now: float) -> list[Output]:
         match event:
-            case protocol_events.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(
-                link
-            ):
+            case protocol_events.FrameReceived(link, messages.Ask() as ask) if self.router.is_established(link):
                 return self._route_outputs(self.router.on_frame(link, ask, now), now)
-            case protocol_events.FrameReceived(link, messages.Answer() as answer) if (
-                self.router.is_established(link)
-            ):
+            case protocol_events.FrameReceived(link, messages.Answer() as answer) if self.router.is_established(link):
                 return self._route_outputs(self.asks.on_response(link, answer), now)
             case protocol_events.Tick():
                 outputs = self._route_outputs(self.asks.tick(now), now)
@@ -335,9 +315,7 @@ class Shell:
                 return self._route_outputs(self.subscriber.handle(event, now), now)
 
     def _is_child_heartbeat(self, event: protocol_events.Input) -> bool:
-        if not isinstance(event, protocol_events.FrameReceived) or not isinstance(
-            event.frame, messages.Heartbeat
-        ):
+        if not isinstance(event, protocol_events.FrameReceived) or not isinstance(event.frame, messages.Heartbeat):
             return False
         return self._link_owner(event.link) is not self.subscriber
 
@@ -486,9 +464,7 @@ class Shell:
                 return []  # only the ack changes
             case events.WallClock():
                 outputs = self._route_outputs(self._scheduler.check_contact(now), now)
-                checked = self._scheduler.check_restart_conditions(
-                    event, now, self._build_ack(), self.role_acks
-                )
+                checked = self._scheduler.check_restart_conditions(event, now, self._build_ack(), self.role_acks)
                 return outputs + self._route_outputs(checked, now)
 
     def _retry(self, now: float) -> list[Output]:
@@ -503,9 +479,7 @@ class Shell:
         for item in self.nodes.values():
             item.on_configured()
             if item.link is not None:
-                outputs += self._route_outputs(
-                    self.asks.ask(_OWN, item.link, operations.RETRY.name, "", b"", now), now
-                )
+                outputs += self._route_outputs(self.asks.ask(_OWN, item.link, operations.RETRY.name, "", b"", now), now)
         return outputs
 
     def _reconcile(self, now: float) -> list[Output]:
@@ -514,9 +488,7 @@ class Shell:
         """
         self.workers.waits = self.revisions.is_undecided
         step, revisions = self.workers.converge(now), self.revisions.by_name
-        proceeding = (
-            revisions.keys() if step.settled else step.proceeding
-        ) - self.workers.applications_on_hold
+        proceeding = (revisions.keys() if step.settled else step.proceeding) - self.workers.applications_on_hold
         offers = self._workers.publish(
             {name: one.content for name, one in revisions.items() if name in proceeding}, self._copy_turns
         )
@@ -585,9 +557,7 @@ class Shell:
         return server_status.Status(
             server="" if own is None else own.name,
             site="" if own is None else own.site,
-            state="leaving"
-            if state == "placed" and not (self.is_placed or self.revisions.is_undecided)
-            else state,
+            state="leaving" if state == "placed" and not (self.is_placed or self.revisions.is_undecided) else state,
             accepted=str(self.revisions.oldest.version),
             digest=self.revisions.oldest.digest,
             level=verdict.level.label,
@@ -609,9 +579,7 @@ class Shell:
 
     def _build_ack(self) -> messages.AckState:
         # Only placed servers receive the coordinator's heartbeats.
-        hears_beats = (
-            self._admission_state is objects.AdmissionState.PLACED and self.subscriber.link is not None
-        )
+        hears_beats = self._admission_state is objects.AdmissionState.PLACED and self.subscriber.link is not None
         is_stale = hears_beats and self.subscriber.stale_since(self._now) is not None
         server = server_ack.ServerFacts(
             is_placed=self.is_placed,
@@ -654,11 +622,7 @@ class Shell:
             verdict.level,
             verdict.outcome,
         )
-        notes = (
-            [protocol_events.LogEntry(protocol_events.Severity.INFO, "server acks", facts)]
-            if has_changed
-            else []
-        )
+        notes = [protocol_events.LogEntry(protocol_events.Severity.INFO, "server acks", facts)] if has_changed else []
         return (*notes, *(output for output in outputs if isinstance(output, _OUTWARD)))
 
 
@@ -667,15 +631,10 @@ def _has_only_routine_outputs(event: Input, outputs: list[Output]) -> bool:
     is_request = isinstance(event, protocol_events.FrameReceived) and isinstance(
         event.frame, messages.Heartbeat | messages.Ask | messages.Offer
     )
-    return (
-        isinstance(event, protocol_events.Tick | events.WallClock) or (is_request and bool(outputs))
-    ) and all(
+    return (isinstance(event, protocol_events.Tick | events.WallClock) or (is_request and bool(outputs))) and all(
         isinstance(
             one,
-            events.FailoverDecisionsReceived
-            | events.ReadClock
-            | requests.RequestReceived
-            | protocol_events.Store,
+            events.FailoverDecisionsReceived | events.ReadClock | requests.RequestReceived | protocol_events.Store,
         )
         or (isinstance(one, protocol_events.Send) and isinstance(one.frame, messages.Heartbeat))
         for one in outputs

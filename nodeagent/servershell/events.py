@@ -171,12 +171,7 @@ class ReplaceNode(msgspec.Struct, frozen=True):
 
 
 RestartInput = (
-    StoredItemsChanged
-    | UpgradeProgressChanged
-    | PeersResponded
-    | PartnersResponded
-    | SiteLookedUp
-    | WallClock
+    StoredItemsChanged | UpgradeProgressChanged | PeersResponded | PartnersResponded | SiteLookedUp | WallClock
 )
 NodeInput = (
     NodeAdopted
@@ -258,7 +253,9 @@ class ReadClock(msgspec.Struct, frozen=True):
 
 
 class AskPeers(msgspec.Struct, frozen=True):
-    """An output that tells the caller to ask other servers about their replicas, and to respond with `PeersResponded`."""
+    """An output that tells the caller to ask other servers about their replicas, and to respond with
+    `PeersResponded`.
+    """
 
     number: int
     request: restart_permits.Request

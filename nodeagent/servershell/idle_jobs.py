@@ -22,9 +22,7 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import job_folder
 
 _LOG = logs.Log("servershell")
-POLL_INTERVAL_S = (
-    4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
-)
+POLL_INTERVAL_S = 4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start
 PAUSE_S = 90.0  # for a shorter time until the next run, a new start would cost more than it saves
 LEAD_S = 3.0  # the process starts this long before a scheduled run
 CHECK_S = 2.0  # a step of the clock is noticed within this time
@@ -69,9 +67,7 @@ class IdleJobs:
         """A process stays while its revision is unconfirmed, because it stores its parameters at the confirmation."""
         target = self._shell.content_of(item.name).target
         is_confirmed = target is not None and target.content.unconfirmed is None
-        return (
-            is_confirmed and item.name not in self._attended and self._shell.workers.may_become_dormant(item)
-        )
+        return is_confirmed and item.name not in self._attended and self._shell.workers.may_become_dormant(item)
 
     def _folders(self, item: node.Node) -> list[job_folder.Folder]:
         roles = () if item.planned is None else item.planned.roles

@@ -55,9 +55,7 @@ class PeerInfoProvider:
             has_failed=any(ack.outcome is not messages.Outcome.OK for ack in acks),
             is_behind=revision.lacks_prepared(own),
             reason=revision.waiting_revision[1],
-            is_active={
-                ack.role: not ack.program.is_standby for ack in acks if ack.program and ack.role in instances
-            },
+            is_active={ack.role: not ack.program.is_standby for ack in acks if ack.program and ack.role in instances},
         )
         return revision.deferral.progress(progress)
 

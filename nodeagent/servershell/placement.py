@@ -21,9 +21,7 @@ def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None
     return topology.placement_of(expanded.document, own.name) is not None
 
 
-def desired_workers(
-    own: objects.Admission | None, expanded: expansion.Expanded | None
-) -> tuple[topology.Node, ...]:
+def desired_workers(own: objects.Admission | None, expanded: expansion.Expanded | None) -> tuple[topology.Node, ...]:
     """Return the worker processes that the document wants on this server."""
     if own is None or expanded is None or not is_placed(own, expanded):
         return ()
@@ -31,11 +29,11 @@ def desired_workers(
 
 
 def timezone(own: objects.Admission | None, expanded: expansion.Expanded | None) -> str:
-    """Return the name of the time zone in which this server's jobs are scheduled, or an empty string if it is unknown."""
+    """Return the name of the time zone in which this server's jobs are scheduled, or an empty string if it
+    is unknown.
+    """
     place = None if own is None or expanded is None else topology.placement_of(expanded.document, own.name)
-    return (
-        "" if place is None or expanded is None else rollout_settings.zone_name(expanded.document, place.site)
-    )
+    return "" if place is None or expanded is None else rollout_settings.zone_name(expanded.document, place.site)
 
 
 def parents(
@@ -76,9 +74,7 @@ def stream_parents(
     return relays, coordinators
 
 
-def referrals(
-    own: objects.Admission | None, expanded: expansion.Expanded | None
-) -> tuple[objects.ParentAddress, ...]:
+def referrals(own: objects.Admission | None, expanded: expansion.Expanded | None) -> tuple[objects.ParentAddress, ...]:
     """Return the addresses of the coordinators and of this site's relays. When another server connects, this server
     sends it these addresses. The other server then knows where to get its next membership record.
     """

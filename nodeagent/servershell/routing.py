@@ -84,9 +84,7 @@ class Router:
             case operations.RENEW_NOW:
                 return [*self.respond(request), events.RenewCertificate(new_key=request.data == b"new key")]
             case operations.RESTART | operations.ACTIVITY:
-                return self._route_restart_or_failover(
-                    request, now, is_local=sender is operations.SenderKind.LOCAL
-                )
+                return self._route_restart_or_failover(request, now, is_local=sender is operations.SenderKind.LOCAL)
             case _:
                 return [request]
 
@@ -107,11 +105,7 @@ class Router:
                         request.link, request.id, self.decode_request(operations.ACTIVITY, data)
                     )
                 ]
-            role = (
-                data.decode(errors="replace")
-                if is_local
-                else self.decode_request(operations.RESTART, data).role
-            )
+            role = data.decode(errors="replace") if is_local else self.decode_request(operations.RESTART, data).role
         except errors.TiercastError as refused:
             return self.respond(request, refused.code)
         worker = next((worker for worker in self._workers.nodes.values() if role in worker.roles), None)

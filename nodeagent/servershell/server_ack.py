@@ -63,18 +63,14 @@ def _of_applications(
         own.get(item.application, own[applications.DEFAULT])[name] = item
     if not server.is_placed and any(one.process.state is not machine.State.STOPPED for one in nodes.values()):
         server = msgspec.structs.replace(server, is_placed=True)  # no application may report `released` yet
-    verdicts = {
-        name: _application_ack_content(one, own[name], server) for name, one in revisions.by_name.items()
-    }
+    verdicts = {name: _application_ack_content(one, own[name], server) for name, one in revisions.by_name.items()}
     if not any(verdict.roles for verdict in verdicts.values()):
         return verdicts
     # If an ack lists one role, the roles that it does not list count as ready.
     return {name: acks.with_starting_roles(verdict, own[name]) for name, verdict in verdicts.items()}
 
 
-def _application_ack_content(
-    revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts
-) -> acks.AckContent:
+def _application_ack_content(revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts) -> acks.AckContent:
     content, refused = revision.content, server.refused or revision.refused
     if refused is not None:
         return _with_notes(acks.rejection_ack(*refused), revision, server)
@@ -82,18 +78,14 @@ def _application_ack_content(
         return _with_notes(acks.without_document(revision.lost_document_message), revision, server)
     verdict = acks.roll_up(content.version, content.digest, nodes, placed=server.is_placed)
     roles = {role for item in nodes.values() for role in item.roles} if server.downloads else ()
-    verdict = acks.with_downloads(
-        verdict, {role: one for role, one in server.downloads.items() if role in roles}
-    )
+    verdict = acks.with_downloads(verdict, {role: one for role, one in server.downloads.items() if role in roles})
     if server.progress is not None and server.is_placed and revision.application == applications.DEFAULT:
         reported = (ack for item in nodes.values() if item.ack is not None for ack in item.ack.roles)
         verdict = upgrade.adjust_ack(verdict, server.progress, server.desired_version, reported)
     return _with_notes(verdict, revision, server)
 
 
-def _with_notes(
-    verdict: acks.AckContent, revision: running.RevisionTracker, server: ServerFacts
-) -> acks.AckContent:
+def _with_notes(verdict: acks.AckContent, revision: running.RevisionTracker, server: ServerFacts) -> acks.AckContent:
     """Add the server's warning, and the reason why the application has reverted or waits."""
     code, detail = (verdict.code, verdict.detail) if verdict.code else server.warning
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:

@@ -107,9 +107,7 @@ def open_cache(layout: settings.ServerDirectoryLayout) -> ledger.ConfigCache:
     return ledger.ConfigCache(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
 
 
-def load(
-    place: AgentEnv, book: ledger.ConfigCache
-) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
+def load(place: AgentEnv, book: ledger.ConfigCache) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """Load and verify the configuration in the server's local cache. A part that cannot be verified or read is
     ignored, and is fetched again later.
 
@@ -172,9 +170,7 @@ class ServerShell:
         self._upgrader = (
             None
             if place.versions is None
-            else upgrader.Upgrader(
-                place.versions, self.machine, (needs, self._releases), env.clock, self.driver.feed
-            )
+            else upgrader.Upgrader(place.versions, self.machine, (needs, self._releases), env.clock, self.driver.feed)
         )
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.PublishedKeysReplica(place.layout, self.machine, env)
@@ -191,13 +187,9 @@ class ServerShell:
         self._programs = programs.ProgramRequests(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
         terms = exec_requests.ExecPolicyReader(self.machine)
-        self._exec = exec_requests.ExecRequests(
-            place.layout, place.launcher, env.random, terms, terms.running_role
-        )
+        self._exec = exec_requests.ExecRequests(place.layout, place.launcher, env.random, terms, terms.running_role)
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
-        self._renewing = certificate_renewal.Renewer(
-            place.layout, env, self.machine, self.driver, self._upward.ask
-        )
+        self._renewing = certificate_renewal.Renewer(place.layout, env, self.machine, self.driver, self._upward.ask)
         self._bundle = imported_bundle.ImportedBundle(
             place.layout.root, self.machine, self.driver, env.clock, self._keys.adopt, self._upward.ask
         )
@@ -261,9 +253,9 @@ class ServerShell:
                 self._tasks = tasks
                 stale_directories = self._adopt_running_workers()
                 self.driver.start()
-                for directory in (
-                    stale_directories
-                ):  # before anything starts: these programs may run elsewhere by this time
+                for (
+                    directory
+                ) in stale_directories:  # before anything starts: these programs may run elsewhere by this time
                     await self._stop_leftovers(directory)
                 self.driver.feed(events.AdoptionFinished())
                 self._start_key_tasks(tasks)
@@ -301,9 +293,7 @@ class ServerShell:
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
         await self._writes.close()
-        await anyio.to_thread.run_sync(
-            node_folder.create_downgrade_links, self._layout.nodes, self._layout.state
-        )
+        await anyio.to_thread.run_sync(node_folder.create_downgrade_links, self._layout.nodes, self._layout.state)
 
     async def _maintain_persistent_clock(self) -> None:
         while True:
@@ -350,9 +340,7 @@ class ServerShell:
     def _prepares_second_schema(self) -> bool:
         target = self.machine.content.target
         prepared = None if target is None else target.content.prepared
-        return (
-            target is not None and prepared is not None and prepared.revision in target.content.second_schema
-        )
+        return target is not None and prepared is not None and prepared.revision in target.content.second_schema
 
     async def _check_prepared(self, _request: None) -> prepared_body.PrepareStatus:
         """Report this server's progress with the prepared revision. The report also lists any roles of the revision
@@ -373,9 +361,7 @@ class ServerShell:
     async def _assess_restart_need(self, change: events.AssessChange) -> None:
         content, server = self.machine.content_of(change.planned.name), change.planned.roles[0].server
         assert server is not None
-        is_second = (
-            content.target is not None and content.version.revision in content.target.content.second_schema
-        )
+        is_second = content.target is not None and content.version.revision in content.target.content.second_schema
         check_env = rehearsal.CheckEnv(server, self._layout, self._catalogue, self._env.launcher, is_second)
         restarts = await restart_check.restarts_all_programs(check_env, change.running, change.planned)
         self.driver.feed(events.ChangeAssessed(change.planned, restarts))
@@ -409,9 +395,7 @@ class ServerShell:
         )
 
     async def _machine_facts(self, _request: None) -> machine_facts.Facts:
-        workers = {
-            name: self._directory(item.name) for item in self.machine.nodes.values() for name in item.roles
-        }
+        workers = {name: self._directory(item.name) for item in self.machine.nodes.values() for name in item.roles}
         clock = self._env.ground.clock
         facts = await anyio.to_thread.run_sync(
             machine_probe.measure, self._layout.root, workers, clock, self._cpu_times
@@ -478,9 +462,7 @@ class ServerShell:
         else:
             operation = operations.TABLE[request.verb]
             try:
-                response = await self._handlers[request.verb](
-                    self.machine.decode_request(operation, request.data)
-                )
+                response = await self._handlers[request.verb](self.machine.decode_request(operation, request.data))
                 code, data = "", operation.encode_response(response)
             except operations.FAILURES as error:
                 code, data = operations.failure(error)
@@ -619,9 +601,7 @@ class ServerShell:
             counts_fallbacks=request.counts_fallbacks,
             application=request.application,
         )
-        self.driver.feed(
-            events.PeersResponded(asking.number, msgspec.structs.replace(request, reported=reported))
-        )
+        self.driver.feed(events.PeersResponded(asking.number, msgspec.structs.replace(request, reported=reported)))
 
     async def _ask_partners(self, asking: events.AskPartners) -> None:
         own = self.machine.content.numbers.target
@@ -638,15 +618,11 @@ class ServerShell:
         if isinstance(output, events.RaiseBootCounter):
             self.driver.act(self.machine.set_boot(self._cache.raise_boot_counter(output.known + 1)))
             return
-        began = effective.ConfirmationStart(
-            output.version, procfs.boot_id(), self._env.ground.clock.monotonic()
-        )
+        began = effective.ConfirmationStart(output.version, procfs.boot_id(), self._env.ground.clock.monotonic())
         try:
             self._cache.record_unconfirmed(began)
         except OSError as problem:
-            _LOG.error(
-                "could not store the start time of an unconfirmed revision", reason=redaction.reason(problem)
-            )
+            _LOG.error("could not store the start time of an unconfirmed revision", reason=redaction.reason(problem))
 
     async def _remove_worker_folder(self, name: names.NodeName) -> None:
         async with self._worker_lock(name):

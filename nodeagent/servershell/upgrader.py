@@ -74,9 +74,7 @@ class Upgrader:
 
     def _report(self, detail: str = "", obstacle: str = "") -> None:
         versions = self._versions
-        progress = upgrade.Progress(
-            versions.platform, self._state, versions.installed_version(), detail, obstacle
-        )
+        progress = upgrade.Progress(versions.platform, self._state, versions.installed_version(), detail, obstacle)
         if progress != self._shell.upgrade:
             self._shell.upgrade = progress
             self._feed(events.UpgradeProgressChanged())
@@ -103,14 +101,10 @@ class Upgrader:
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""
         shell, now = self._shell, self._clock.monotonic()
-        if shell.workers.refresh.is_idle and upgrade.should_restart_own_workers(
-            self._state.trial, shell.nodes
-        ):
+        if shell.workers.refresh.is_idle and upgrade.should_restart_own_workers(self._state.trial, shell.nodes):
             self._feed(events.RestartOutdatedWorkers(everything=False))
         needed = await self._tracker.current(with_fallbacks=False)
-        by_version = (
-            {} if needed is None else {release_labels.version(one): one for one in needed.releases.values()}
-        )
+        by_version = {} if needed is None else {release_labels.version(one): one for one in needed.releases.values()}
         self._report_available_releases(by_version)
         if self._state.trial is not None:
             workers = upgrade.describe_unready(self._state.trial, shell.nodes)
@@ -154,9 +148,7 @@ class Upgrader:
         because its failure would otherwise stay hidden.
         """
         settled = frozenset(
-            one.digest
-            for version, one in needed.items()
-            if self._versions.has(version) or self._obstacle(one)
+            one.digest for version, one in needed.items() if self._versions.has(version) or self._obstacle(one)
         )
         if settled != self._shell.running.stock.get("releases"):
             self._feed(events.StoredItemsChanged("releases", settled))

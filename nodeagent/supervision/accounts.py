@@ -41,15 +41,11 @@ def find(user: str | None, group: str | None) -> Account:
         try:
             entry = pwd.getpwuid(int(user)) if user.isdigit() else pwd.getpwnam(user)
         except KeyError:
-            raise role.RoleRefusedError(
-                "user_missing", f"the user {user!r} does not exist on this server"
-            ) from None
+            raise role.RoleRefusedError("user_missing", f"the user {user!r} does not exist on this server") from None
         primary_group = entry.pw_gid if group is None else number
         groups = tuple(sorted({*os.getgrouplist(entry.pw_name, primary_group)} - {primary_group}))
         account = Account(entry.pw_uid, primary_group, groups, entry.pw_name, entry.pw_dir)
-    if os.geteuid() != 0 and (
-        account.user not in {-1, os.geteuid()} or account.group not in {-1, os.getegid()}
-    ):
+    if os.geteuid() != 0 and (account.user not in {-1, os.geteuid()} or account.group not in {-1, os.getegid()}):
         description = f"user {user!r}" if user is not None else f"group {group_name!r}"
         raise role.RoleRefusedError(
             "not_root", f"the server agent must run as root to start a program as {description}"
@@ -63,9 +59,7 @@ def _group(group: str) -> int:
     try:
         return grp.getgrgid(int(group)).gr_gid if group.isdigit() else grp.getgrnam(group).gr_gid
     except KeyError:
-        raise role.RoleRefusedError(
-            "group_missing", f"the group {group!r} does not exist on this server"
-        ) from None
+        raise role.RoleRefusedError("group_missing", f"the group {group!r} does not exist on this server") from None
 
 
 def chown_directory(
@@ -91,7 +85,10 @@ def chown_directory(
         if parent.is_relative_to(root) or parent.is_relative_to(state_dir):
             _allow_traversal(parent, state_dir, 0o001)
         elif not parent.stat().st_mode & 0o001 and not _can_traverse(parent, account):
-            detail = f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission to enter {parent}"
+            detail = (
+                f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission "
+                f"to enter {parent}"
+            )
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 

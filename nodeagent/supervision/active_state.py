@@ -196,8 +196,8 @@ def read_state(node: pathlib.Path | str, role: str) -> State | None:
 
 
 def read_owned(path: pathlib.Path, owner: int) -> bytes:
-    """Read a small file that may be below /dev/shm, where any user can create files. Raises `OSError` on failure, and if
-    the file does not belong to the user `owner`.
+    """Read a small file that may be below /dev/shm, where any user can create files. Raises `OSError` on failure, and
+    if the file does not belong to the user `owner`.
     """
     with safe_files.open_target(path, path.parent.parent, safe_files.SymlinkPolicy.OWNED) as file:
         status = os.fstat(file.fileno())
@@ -219,20 +219,17 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
             yield state
 
 
-def write_active_instances(
-    server: pathlib.Path, active: Mapping[str, standby.Instance | ActiveEntry]
-) -> None:
+def write_active_instances(server: pathlib.Path, active: Mapping[str, standby.Instance | ActiveEntry]) -> None:
     """Replace `active.json`, the server's list of active instances. The write is durable, because a server that
     restarts while offline relies on the file. Raises `OSError` on failure.
     """
     atomic_file.replace(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
-def merge_active_instances(
-    server: pathlib.Path, active: Mapping[str, ActiveEntry], *, complete: bool
-) -> None:
+def merge_active_instances(server: pathlib.Path, active: Mapping[str, ActiveEntry], *, complete: bool) -> None:
     """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, all other
-    sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is durable. Raises `OSError` on failure.
+    sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is
+    durable. Raises `OSError` on failure.
 
     A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0,
     which older coordinators send, is always accepted.
@@ -241,11 +238,7 @@ def merge_active_instances(
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, ActiveEntry])
     except (FileNotFoundError, msgspec.DecodeError):
         old = {}
-    new = (
-        {name: ActiveEntry(one.server, one.role, one.fence) for name, one in old.items()}
-        if complete
-        else dict(old)
-    )
+    new = {name: ActiveEntry(one.server, one.role, one.fence) for name, one in old.items()} if complete else dict(old)
     for name, entry in active.items():
         new[name] = old[name] if name in old and 0 < entry.fence < old[name].fence else entry
     if new != old:
@@ -262,9 +255,7 @@ def read_followed(
         )
     except (OSError, msgspec.DecodeError):
         return known
-    return {
-        name: one if one.roles else standby.Instance(one.server, one.role) for name, one in entries.items()
-    }
+    return {name: one if one.roles else standby.Instance(one.server, one.role) for name, one in entries.items()}
 
 
 def _is_running(process: effects.ProcessId) -> bool:

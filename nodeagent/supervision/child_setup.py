@@ -20,9 +20,7 @@ from coordinator.support import redaction, syscalls
 
 PR_SET_PDEATHSIG = 1
 _IOPRIO_WHO_PROCESS = 1
-_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30}.get(
-    platform.machine()
-)  # glibc has no function for it
+_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30}.get(platform.machine())  # glibc has no function for it
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _MESSAGE_BYTES = 2048  # less than a pipe holds
 _RESET = sorted(signals.valid_signals() - {signals.SIGKILL, signals.SIGSTOP})
@@ -45,8 +43,8 @@ def prepare(
 
     `starter` is the pid of the parent process. If `starter` is given, the new process receives SIGTERM when its
     parent exits. With `has_terminal`, its standard input becomes its controlling terminal. `directory` is the
-    working directory, which root has entered by then. If a program's link leads there, the user must be able to enter it too.
-    Raises `OSError` if the directories of the sandbox are unusable.
+    working directory, which root has entered by then. If a program's link leads there, the user must be able to enter
+    it too. Raises `OSError` if the directories of the sandbox are unusable.
     """
     if starter is None and bounds == effects.Bounds():
         return None
@@ -89,9 +87,7 @@ def _prepare_sandbox(bounds: effects.Bounds, directory: str) -> Callable[[], Non
             try:
                 syscalls.forbid_new_privileges()
             except OSError as error:
-                raise OSError(
-                    f"the kernel has rejected no_new_privileges ({redaction.reason(error)})"
-                ) from error
+                raise OSError(f"the kernel has rejected no_new_privileges ({redaction.reason(error)})") from error
 
     return enter
 
@@ -141,8 +137,8 @@ def can_execute(bounds: effects.Bounds, directory: str, path: str) -> bool:
 
 
 def find_sandbox_problem(bounds: effects.Bounds, directory: str, files: Sequence[str] = ()) -> str:
-    """Return why a child of this process cannot enter the sandbox in `bounds`, or why it would miss one of the `files` there.
-    Return an empty string if there is no problem. Raises the same errors as `prepare`.
+    """Return why a child of this process cannot enter the sandbox in `bounds`, or why it would miss one of the `files`
+    there. Return an empty string if there is no problem. Raises the same errors as `prepare`.
     """
     enter_sandbox = _prepare_sandbox(bounds, directory)
 
@@ -179,9 +175,7 @@ def _try_in_child(action: Callable[[], None], directory: str | None = None) -> s
 
 def _reset_signals() -> None:
     for number in _RESET:
-        if (
-            signals.getsignal(number) is signals.SIG_IGN
-        ):  # as `nohup` does with SIGHUP: it would persist over the exec
+        if signals.getsignal(number) is signals.SIG_IGN:  # as `nohup` does with SIGHUP: it would persist over the exec
             signals.signal(number, signals.SIG_DFL)
     signals.pthread_sigmask(signals.SIG_SETMASK, ())
 

@@ -59,11 +59,7 @@ def _own_group() -> pathlib.Path | None:
     cgroup.
     """
     try:
-        own = next(
-            line[3:]
-            for line in (PROC / "cgroup").read_text(encoding="utf-8").splitlines()
-            if line[:3] == "0::"
-        )
+        own = next(line[3:] for line in (PROC / "cgroup").read_text(encoding="utf-8").splitlines() if line[:3] == "0::")
         mounts = [line.split(" ") for line in (PROC / "mountinfo").read_text(encoding="utf-8").splitlines()]
     except (OSError, StopIteration):
         return None
@@ -91,9 +87,7 @@ def why_controller_unusable(controller: str) -> str:
     try:
         if controller not in (parent / "cgroup.controllers").read_text(encoding="ascii").split():
             return f"the {controller} controller is not available in {parent}"
-        is_top = not (
-            parent / "cgroup.type"
-        ).exists()  # only the top cgroup may mix processes and controllers
+        is_top = not (parent / "cgroup.type").exists()  # only the top cgroup may mix processes and controllers
         if not is_top and (parent / "cgroup.procs").read_text(encoding="ascii").strip():
             return f"controllers cannot be enabled in {parent} because it contains processes"
     except OSError as error:
@@ -188,10 +182,7 @@ def set_limits(group: pathlib.Path, memory_bytes: int | None, cpu_percent: int |
             continue
         try:
             for ancestor in (group.parent.parent, group.parent):
-                if (
-                    controller
-                    not in (ancestor / "cgroup.subtree_control").read_text(encoding="ascii").split()
-                ):
+                if controller not in (ancestor / "cgroup.subtree_control").read_text(encoding="ascii").split():
                     (ancestor / "cgroup.subtree_control").write_text(f"+{controller}", encoding="ascii")
             (group / setting[0]).write_text(setting[1], encoding="ascii")
         except OSError as problem:

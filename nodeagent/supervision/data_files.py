@@ -44,8 +44,8 @@ def stats_by_path(folder: pathlib.Path, state_dir: pathlib.Path | None = None) -
 
 
 def digest(folder: pathlib.Path, name: str, state_dir: pathlib.Path | None = None) -> str:
-    """Return a digest of the names and sizes of a folder's files, and of the content of the file `name`. Return an empty
-    string if that file is missing, unreadable or too large.
+    """Return a digest of the names and sizes of a folder's files, and of the content of the file `name`. Return an
+    empty string if that file is missing, unreadable or too large.
     """
     sizes = {path: status.st_size for path, status in stats_by_path(folder, state_dir).items()}
     if not 0 < sizes.get(name, 0) <= DIGESTED_BYTES:
@@ -61,9 +61,7 @@ def digest(folder: pathlib.Path, name: str, state_dir: pathlib.Path | None = Non
     return result.hexdigest()
 
 
-def _walk(
-    folders: Iterable[pathlib.Path], state_dir: pathlib.Path | None
-) -> Iterator[tuple[str, os.stat_result]]:
+def _walk(folders: Iterable[pathlib.Path], state_dir: pathlib.Path | None) -> Iterator[tuple[str, os.stat_result]]:
     pending = deque((folder, True) for folder in folders)
     while pending:
         folder, is_top = pending.popleft()
@@ -83,9 +81,7 @@ def _entries(
         os.scandir(opened.descriptor) as entries,
     ):
         for entry in entries:
-            if not (is_top and entry.name in _NOT_DATA) and not entry.name.endswith(
-                (".pid", ".lock", ".tmp")
-            ):
+            if not (is_top and entry.name in _NOT_DATA) and not entry.name.endswith((".pid", ".lock", ".tmp")):
                 try:
                     status = entry.stat(follow_symlinks=False)
                     if is_top and stat.S_ISLNK(status.st_mode):

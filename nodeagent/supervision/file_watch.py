@@ -28,7 +28,9 @@ class FileWatch:
         self._resources = contextlib.ExitStack()
 
     async def wait(self, timeout_s: float) -> None:
-        """Return when the file may have changed since the previous call returned, and after `timeout_s` at the latest."""
+        """Return when the file may have changed since the previous call returned, and after `timeout_s` at
+        the latest.
+        """
         before, self._watch = self._watch, self._add_watch()
         if self._descriptor is None or self._watch is None:
             await anyio.sleep(min(timeout_s, self._poll_s))
@@ -47,12 +49,8 @@ class FileWatch:
             if self._descriptor is None:
                 self._descriptor = descriptor = syscalls.inotify_init()
                 self._resources.callback(os.close, descriptor)
-                self._resources.enter_context(
-                    ticks.watch_readable(descriptor, lambda: self._read_events(descriptor))
-                )
-            return syscalls.inotify_add_watch(
-                self._descriptor, self._folder, _MOVED_TO | _DELETE | _CLOSE_WRITE
-            )
+                self._resources.enter_context(ticks.watch_readable(descriptor, lambda: self._read_events(descriptor)))
+            return syscalls.inotify_add_watch(self._descriptor, self._folder, _MOVED_TO | _DELETE | _CLOSE_WRITE)
         except OSError:
             return None
 

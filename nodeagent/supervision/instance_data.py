@@ -5,8 +5,9 @@ directory, so they disappear or age together with it.
   the data of programs that an older role host runs. If the role has a `data_directory`, the marker is valid only
   together with its copy in that folder.
 - The role host records a *planned stop*, so that a standby can be checked against it after the role host is gone.
-- The role host records a *fingerprint* of the files that a stopped program has left in its `data_directory`. Commands such
-  as `cp -r old/* new/` omit the hidden copy of the marker, and the fingerprint then shows that the data is the same.
+- The role host records a *fingerprint* of the files that a stopped program has left in its `data_directory`. Commands
+  such as `cp -r old/* new/` omit the hidden copy of the marker, and the fingerprint then shows that the data is the
+  same.
 
 Nothing is written to a program's own `directory`, which may hold code.
 """
@@ -74,9 +75,7 @@ class InstanceData:
         if directory is None or data_directory is None:
             marked = self._read_marker() or MarkerFile(standby.Marker())
             directory = self._checked(marked.directory) if directory is None else directory
-            data_directory = (
-                self._checked(marked.data_directory) if data_directory is None else data_directory
-            )
+            data_directory = self._checked(marked.data_directory) if data_directory is None else data_directory
         # An artifact is read-only and holds no data.
         self._directory = os.path.normpath(directory) if directory.startswith("/") else ""
         self._data_directory = data_directory and os.path.normpath(data_directory)
@@ -88,9 +87,7 @@ class InstanceData:
         if not recorded.startswith("/") or "\0" in recorded:
             return ""
         try:
-            safe_files.stat_target(
-                pathlib.Path(os.path.normpath(recorded)), self._state, self._state.stat().st_uid
-            )
+            safe_files.stat_target(pathlib.Path(os.path.normpath(recorded)), self._state, self._state.stat().st_uid)
         except safe_files.LinkAccessDeniedError:
             return ""
         except OSError:
@@ -102,23 +99,15 @@ class InstanceData:
 
     def _read_marker_copy(self, folder: str) -> MarkerFile | None:
         return (
-            _read(active_state.cached_path(folder, data_files.MARKER_COPY), self._state, MarkerFile)
-            if folder
-            else None
+            _read(active_state.cached_path(folder, data_files.MARKER_COPY), self._state, MarkerFile) if folder else None
         )
 
     def _write_marker_copy(self, marker: standby.Marker) -> None:
         path, state_dir = active_state.cached_path(self._data_directory, data_files.MARKER_COPY), self._state
         with safe_files.open_folder(path.parent, state_dir) as folder:
             user = state_dir.stat().st_uid
-            if (
-                self._is_recorded
-                and safe_files.is_less_privileged(user)
-                and os.fstat(folder.descriptor).st_uid != user
-            ):
-                raise safe_files.UnsafePathError(
-                    f"the marker names {path.parent}, which belongs to another user"
-                )
+            if self._is_recorded and safe_files.is_less_privileged(user) and os.fstat(folder.descriptor).st_uid != user:
+                raise safe_files.UnsafePathError(f"the marker names {path.parent}, which belongs to another user")
             folder.replace(path.name, msgspec.json.encode(MarkerFile(marker)))
 
     def _is_filled(self, folder: pathlib.Path | str) -> bool:
@@ -206,11 +195,7 @@ class InstanceData:
         A folder that has become empty is noted as empty, unless `expects_files` is set.
         """
         stored = self._read_marker()
-        old = (
-            stored
-            if stored is not None and expects_files and stored.marker.id == marker.id
-            else MarkerFile(marker)
-        )
+        old = stored if stored is not None and expects_files and stored.marker.id == marker.id else MarkerFile(marker)
         if self._data_directory:
             if self._read_marker_copy(self._data_directory) != MarkerFile(marker):
                 self._write_marker_copy(marker)
@@ -242,9 +227,9 @@ class InstanceData:
 
     def has_state_files(self) -> bool:
         """Return whether a program has left anything in the state directory."""
-        return safe_files.exists(
-            active_state.cached_path(self._state, MARKER), self._state
-        ) or self._is_filled(self._state)
+        return safe_files.exists(active_state.cached_path(self._state, MARKER), self._state) or self._is_filled(
+            self._state
+        )
 
     def size_bytes(self, *, is_exact: bool) -> int:
         """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""

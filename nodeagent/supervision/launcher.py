@@ -71,9 +71,7 @@ class LinuxLauncher:
     def _fork(self, command: effects.Command) -> "subprocess.Popen[bytes]":
         is_attached, has_terminal = command.output >= 0, command.output >= 0 and os.isatty(command.output)
         starter = os.getpid() if self._bound or is_attached else None
-        setup = child_setup.prepare(
-            command.bounds, starter, has_terminal=has_terminal, directory=command.directory
-        )
+        setup = child_setup.prepare(command.bounds, starter, has_terminal=has_terminal, directory=command.directory)
         opened = output.open_pipe if self._bound else output.open_append
         with contextlib.nullcontext(command.output) if is_attached else opened(command) as log:
             source = log if has_terminal else subprocess.DEVNULL

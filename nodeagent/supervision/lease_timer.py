@@ -40,9 +40,7 @@ class LeaseTimer:
             return
         if self._timer is None:
             timer, event = ctypes.c_void_p(), struct.pack("Pii", 0, signal.SIGKILL, _SIGEV_SIGNAL)
-            _call(
-                "timer_create", time.CLOCK_BOOTTIME, event.ljust(_SIGEVENT_BYTES, b"\0"), ctypes.byref(timer)
-            )
+            _call("timer_create", time.CLOCK_BOOTTIME, event.ljust(_SIGEVENT_BYTES, b"\0"), ctypes.byref(timer))
             self._timer = timer
         self._pipe = self._pipe or os.pipe()
         for descriptor in self._pipe:
@@ -66,9 +64,7 @@ class LeaseTimer:
 
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_TIMERS = (
-    _LIBC if hasattr(_LIBC, "timer_create") else ctypes.CDLL("librt.so.1", use_errno=True)
-)  # glibc < 2.34
+_TIMERS = _LIBC if hasattr(_LIBC, "timer_create") else ctypes.CDLL("librt.so.1", use_errno=True)  # glibc < 2.34
 
 
 def _call(function: str, *arguments: object) -> None:

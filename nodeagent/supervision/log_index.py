@@ -76,9 +76,7 @@ class Index(Sequence[IndexEntry]):
         """Return when the byte at `offset` in the log was written, in milliseconds since 1970, or None if that is
         unknown.
         """
-        for number in range(
-            self._near, min(self._near + 2, self._count)
-        ):  # usually called for consecutive lines
+        for number in range(self._near, min(self._near + 2, self._count)):  # usually called for consecutive lines
             if self[number].covers(offset):
                 self._near = number
                 return self[number].wall_ms
@@ -99,9 +97,6 @@ class Index(Sequence[IndexEntry]):
         while end > 0:
             start = max(0, end - _AT_ONCE)
             block = os.pread(self._descriptor, end - start, HEAD.size + start)
-            pieces = [
-                IndexEntry(*item)
-                for item in ENTRY.iter_unpack(block[: len(block) // ENTRY.size * ENTRY.size])
-            ]
+            pieces = [IndexEntry(*item) for item in ENTRY.iter_unpack(block[: len(block) // ENTRY.size * ENTRY.size])]
             yield from (piece.start for piece in reversed(pieces) if piece.is_run_start)
             end = start

@@ -154,9 +154,7 @@ def _span_from_cursor(log: _Log, after: str) -> tuple[int, int | None, bool]:
     return position, end, False
 
 
-def _page(
-    log: _Log, wanted: program_messages.LogRange, span: tuple[int, int | None, bool]
-) -> program_messages.LogPage:
+def _page(log: _Log, wanted: program_messages.LogRange, span: tuple[int, int | None, bool]) -> program_messages.LogPage:
     start, end, lost = span
     last = log.end if end is None else min(end, log.end)
     data = log.read(start, min(PAGE_BYTES, last - start))

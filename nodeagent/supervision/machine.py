@@ -96,12 +96,8 @@ TABLE: Mapping[State, Mapping[Event, Action]] = {
         adopted=Action.STRAY,
         frozen=Action.END,
     ),
-    State.STOPPING: _transition_row(
-        started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL
-    ),
-    State.KILLING: _transition_row(
-        started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL
-    ),
+    State.STOPPING: _transition_row(started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL),
+    State.KILLING: _transition_row(started=Action.STRAY, exited=Action.ENDED, adopted=Action.STRAY, due=Action.KILL),
     State.BACKOFF: _transition_row(
         want_stop=Action.REST,
         started=Action.STRAY,

@@ -1,8 +1,8 @@
 """Finds the memory-backed directories in which a server keeps the decrypted secrets of its running programs, and the
 `renewals` of its standby groups.
 
-The directory for secrets has one subdirectory for each role. All of them belong to the user of the server agent, and other users
-can pass through them but not list them, so the owner and mode of each file decide who can read it.
+The directory for secrets has one subdirectory for each role. All of them belong to the user of the server agent, and
+other users can pass through them but not list them, so the owner and mode of each file decide who can read it.
 """
 
 import contextlib

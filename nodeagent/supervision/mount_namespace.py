@@ -7,7 +7,8 @@ Invariants:
 
 - No mount reaches the machine's namespace, whether it is made here or by the program.
 - A link that a program has created makes nothing visible or writable.
-- The child mounts only the directories that the parent has opened, so a path that is replaced in between fails the start.
+- The child mounts only the directories that the parent has opened, so a path that is replaced in between fails the
+  start.
 """
 
 import contextlib
@@ -81,8 +82,8 @@ def plan_binds(mounts: effects.Mounts, directory: str) -> list[Bind]:
 
 
 def enter(binds: Sequence[Bind], *, read_only_system: bool) -> None:
-    """Move this process to a new mount namespace with these mounts. Raises `OSError` with a message that names the cause.
-    The process must not run a program after a failure.
+    """Move this process to a new mount namespace with these mounts. Raises `OSError` with a message that names the
+    cause. The process must not run a program after a failure.
     """
     directory = os.getcwd()  # noqa: PTH109 between fork and exec
     with _explain_failure("create a mount namespace"):
@@ -135,9 +136,7 @@ def _open_needed(need: _Need, real_path: pathlib.Path, state_dir: pathlib.Path) 
         with safe_files.open_folder(need.path, start, safe_files.SymlinkPolicy.ROOTS) as folder:
             return Directory(real_path, os.fstat(folder.descriptor))
     except FileNotFoundError:
-        raise OSError(
-            f"{need.path} does not exist, and the program cannot create it in the sandbox"
-        ) from None
+        raise OSError(f"{need.path} does not exist, and the program cannot create it in the sandbox") from None
 
 
 def _create_private_directories(parent: str) -> Iterator[tuple[pathlib.Path, Directory]]:

@@ -121,9 +121,7 @@ def find_processes(directory: pathlib.Path, role: str | None = None) -> tuple[ef
             (result if of_role else workers).add(process)
         elif stat.pid in grouped:
             result.add(process)
-        elif stat.parent == os.getpid() and not any(
-            variable.startswith(_ANY_MARK) for variable in environment
-        ):
+        elif stat.parent == os.getpid() and not any(variable.startswith(_ANY_MARK) for variable in environment):
             unmarked.append(stat)
     result.update(_unmarked_orphans(directory, role, unmarked))
     result.update(process_tree.descendants([process.pid for process in result], all_processes))
@@ -205,7 +203,9 @@ def private_tmp_path(directory: pathlib.Path, role: str) -> pathlib.Path:
 
 
 def remove_private_tmp(directory: pathlib.Path, role: str | None = None) -> None:
-    """Delete the private temporary directories of one role, or of all roles of the worker process. A failure is logged."""
+    """Delete the private temporary directories of one role, or of all roles of the worker process. A
+    failure is logged.
+    """
     for path in (directory / RECORDS).glob(f"*{_PRIVATE_TMP}"):
         if role is None or path == private_tmp_path(directory, role):
             try:

@@ -87,7 +87,9 @@ class Channel:
             self._written, self._disk_written_s = state, now_s
 
     def _write_to_memory(self, role: str, state: State) -> bool:
-        """Write the state to memory, and make the file on disk a link to it. The agents of all releases follow the link."""
+        """Write the state to memory, and make the file on disk a link to it. The agents of all releases follow the
+        link.
+        """
         path, link = self._path(role, "state"), active_state.state_path(self._node, role)
         if path is None or not _has_space(self._node) or not _write(path, msgspec.json.encode(state)):
             return False

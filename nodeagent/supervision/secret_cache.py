@@ -30,9 +30,7 @@ class Cache:
     def pins(self) -> frozenset[str]:
         """Return the version and digest of every stored secret, whether or not its copy is readable."""
         try:
-            return frozenset(
-                path.name for path in (self._root / DIRECTORY).iterdir() if _PIN.fullmatch(path.name)
-            )
+            return frozenset(path.name for path in (self._root / DIRECTORY).iterdir() if _PIN.fullmatch(path.name))
         except FileNotFoundError:
             return frozenset()
 
@@ -43,9 +41,7 @@ class Cache:
         with contextlib.suppress(OSError, errors.DamagedError):
             data = self._disk.read(DIRECTORY + pin) if _PIN.fullmatch(pin) else None
             if data is not None:
-                return secret_values.value_of(
-                    secret_values.decrypt(self._disk.read(KEY_FILE) or b"", data, pin)
-                )
+                return secret_values.value_of(secret_values.decrypt(self._disk.read(KEY_FILE) or b"", data, pin))
         return None
 
     def write(self, pin: str, payload: bytes) -> None:

@@ -4,8 +4,8 @@ That clock is the machine's own, unless the coordinator's heartbeats have shown 
 the correction and the latest known time in a file, which the worker processes read. Tiercast never sets the machine's
 clock.
 
-If it is the coordinator's clock that has jumped, the server keeps its time and opens no window. Otherwise, one wrong clock
-would restart every site in business hours.
+If it is the coordinator's clock that has jumped, the server keeps its time and opens no window. Otherwise, one wrong
+clock would restart every site in business hours.
 """
 
 import contextlib
@@ -44,7 +44,9 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class _Offset(msgspec.Struct):
-    """How far the coordinator's clock was ahead of the machine's when the server last accepted the coordinator's time."""
+    """How far the coordinator's clock was ahead of the machine's when the server last accepted the
+    coordinator's time.
+    """
 
     seconds: float
     at: float
@@ -52,7 +54,9 @@ class _Offset(msgspec.Struct):
     """How far the machine's clock has jumped since."""
 
     def is_due_to_machine_clock(self, seconds: float, now: float) -> bool:
-        """Return whether a new offset can be due to the machine's clock. A jump after a suspension changes no offset."""
+        """Return whether a new offset can be due to the machine's clock. A jump after a suspension changes
+        no offset.
+        """
         expected = (self.seconds, self.seconds - self.stepped_s)
         return any(abs(seconds - one) <= TOLERANCE_S + DRIFT * (now - self.at) for one in expected)
 
@@ -72,9 +76,7 @@ class ServerClock:
         if record.booted is None or record.boot_id != procfs.boot_id():
             return own
         corrected = record.booted + active_state.now_s()
-        return (
-            corrected if abs(corrected - own) > TOLERANCE_S else own
-        )  # someone may have set the clock since
+        return corrected if abs(corrected - own) > TOLERANCE_S else own  # someone may have set the clock since
 
     def _current(self) -> Record:
         if self.monotonic() >= self._read_at + READ_S:
@@ -120,7 +122,8 @@ class PersistentClock(ServerClock):
         """
         (before, own_before), now, own = self._observed, self.monotonic(), self._machine.wall()
         self._observed = (now, own)
-        # After a step, such as at the end of a suspension, only a heartbeat that was sent later shows which clock is right.
+        # After a step, such as at the end of a suspension, only a heartbeat that was sent later shows which clock is
+        # right.
         if abs(step_s := own - own_before - (now - before)) > TOLERANCE_S / 10:
             self._stepped_at = now
             if self._offset is not None:
@@ -150,9 +153,7 @@ class PersistentClock(ServerClock):
     def is_stored(self) -> bool:
         """Whether the file is up to date."""
         new, old = self._record, self._stored
-        is_same = (
-            new.boot_id == old.boot_id and abs((new.booted or 0.0) - (old.booted or 0.0)) < TOLERANCE_S / 10
-        )
+        is_same = new.boot_id == old.boot_id and abs((new.booted or 0.0) - (old.booted or 0.0)) < TOLERANCE_S / 10
         is_same &= bool(new.agreed) == bool(old.agreed)
         return is_same and -TOLERANCE_S / 10 < new.latest - old.latest < RECORD_S
 

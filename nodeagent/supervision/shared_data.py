@@ -2,8 +2,8 @@
 release 0.1.0.
 
 Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
-symbolic link of the same name. Before the owner's directory is deleted, `move_shared_files_out` moves each linked file to
-another role. A shared file is therefore deleted only together with the last role that uses it.
+symbolic link of the same name. Before the owner's directory is deleted, `move_shared_files_out` moves each linked file
+to another role. A shared file is therefore deleted only together with the last role that uses it.
 
 A program can create such a link too. A link therefore counts only if it belongs to root, or to the user who owns the
 other directory and could move the file anyway.
@@ -40,11 +40,7 @@ def links_into(state: pathlib.Path, owner: str) -> dict[pathlib.Path, int]:
             with contextlib.suppress(OSError), safe_files.open_folder(state_dir, state_dir) as opened:
                 for name in opened.names():
                     target, user = opened.read_link(name)
-                    if (
-                        target
-                        and _absolute(state_dir / target) == folder / name
-                        and os.path.lexists(folder / name)
-                    ):
+                    if target and _absolute(state_dir / target) == folder / name and os.path.lexists(folder / name):
                         links[state_dir / name] = user
     return links
 

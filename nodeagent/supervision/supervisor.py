@@ -25,14 +25,14 @@ def _default_sweep() -> None:
 
 
 def _default_ended(_ended: effects.Exit) -> None:
-    """Do nothing. This function is the default for the `ended` callback of `ProcessSupervisor`, which is called when a process
-    exits.
+    """Do nothing. This function is the default for the `ended` callback of `ProcessSupervisor`, which is called when a
+    process exits.
     """
 
 
 async def _default_prepare() -> None:
-    """Do nothing. This function is the default for the `prepare` callback of `ProcessSupervisor`, which runs before a process
-    starts.
+    """Do nothing. This function is the default for the `prepare` callback of `ProcessSupervisor`, which runs before a
+    process starts.
     """
 
 

@@ -29,9 +29,7 @@ class Trio(NamedTuple):
 
         async def agreed() -> bool:
             found.clear()
-            found.update(
-                [(await s.status()).leader for name, s in self.stores.items() if name not in without]
-            )
+            found.update([(await s.status()).leader for name, s in self.stores.items() if name not in without])
             return len(found) == 1 and found.isdisjoint({None, *without})
 
         await conditions.eventually(agreed, within_s=stock_store.OPENED_S)

@@ -216,9 +216,7 @@ class StockMachine:
         return self._last()
 
     def agreed(self, follower: str, _term: int, index: int) -> None:
-        self._hear(
-            follower, {"type": "next_node_idx", "next_node_idx": index + 2, "reset": False, "success": True}
-        )
+        self._hear(follower, {"type": "next_node_idx", "next_node_idx": index + 2, "reset": False, "success": True})
         self.node.doTick(0.0)
 
     @property

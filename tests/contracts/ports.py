@@ -116,9 +116,7 @@ async def raft_port(directory: pathlib.Path) -> AsyncIterator[Port]:
             return reader, writer
 
         kinds = (in_the_clear, with_a_foreign_certificate, as_a_member)
-        yield Port(
-            group.stores[victim], [HostilePeer(connect, _our_head, _hung_up) for connect in kinds], join
-        )
+        yield Port(group.stores[victim], [HostilePeer(connect, _our_head, _hung_up) for connect in kinds], join)
     finally:
         await group.close()
 

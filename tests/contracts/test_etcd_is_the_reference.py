@@ -75,7 +75,7 @@ def reference(cluster: etcd_cluster.Cluster) -> Iterator[Reference]:
     made.end()
 
 
-# --- a history ----------------------------------------------------------------------------------------------------------
+# --- a history --------------------------------------------------------------------------------------------------------
 
 
 def text(value: bytes) -> str:
@@ -155,7 +155,7 @@ def histories(seed: int) -> Iterator[list[Step]]:
         yield steps
 
 
-# --- who answers --------------------------------------------------------------------------------------------------------
+# --- who answers ------------------------------------------------------------------------------------------------------
 
 
 def command_of(step: Step, leases: dict[int, int], base: int) -> commands.Txn:
@@ -174,9 +174,7 @@ def compared(step: Step, leases: dict[int, int], base: int) -> commands.Compare:
         value = leases.get(operand, operand)
     elif target in {commands.Target.CREATE, commands.Target.MOD} and operand > 0:
         value = operand + base
-    return commands.Compare(
-        base64.b64decode(key), commands.Target(target), commands.Relation(relation), value
-    )
+    return commands.Compare(base64.b64decode(key), commands.Target(target), commands.Relation(relation), value)
 
 
 def operation(step: Step, leases: dict[int, int]) -> commands.Operation:
@@ -184,9 +182,7 @@ def operation(step: Step, leases: dict[int, int]) -> commands.Operation:
     name = base64.b64decode(key)
     match kind:
         case "put":
-            return commands.put(
-                name, base64.b64decode(more[0]), lease=leases.get(more[1], 12345) if more[1] else 0
-            )
+            return commands.put(name, base64.b64decode(more[0]), lease=leases.get(more[1], 12345) if more[1] else 0)
         case "delete":
             return commands.Delete(name, base64.b64decode(more[0]))
         case _:
@@ -206,9 +202,7 @@ def describe_result(result: port.TxnResult, leases: dict[int, int], base: int) -
     return ["txn", result.succeeded, result.revision - base, done]
 
 
-def describe_items(
-    items: Sequence[port.KeyValue], leases: dict[int, int], base: int, *, more: bool = False
-) -> Any:
+def describe_items(items: Sequence[port.KeyValue], leases: dict[int, int], base: int, *, more: bool = False) -> Any:
     names = {real: ours for ours, real in leases.items()}
     return [
         "range",
@@ -265,9 +259,7 @@ class Machine:
             return ["error", result.code]
         self.events += result.events
         return (
-            describe_result(result.answer, self._leases, 0)
-            if isinstance(result.answer, port.TxnResult)
-            else ["done"]
+            describe_result(result.answer, self._leases, 0) if isinstance(result.answer, port.TxnResult) else ["done"]
         )
 
 
@@ -298,9 +290,7 @@ class Backend:
                 at = revision + self._base if revision else 0
                 found = await self._store.scan(b"", revision=at)
                 low, high = base64.b64decode(start), base64.b64decode(end)
-                return describe_items(
-                    [one for one in found.items if low <= one.key < high], self._leases, self._base
-                )
+                return describe_items([one for one in found.items if low <= one.key < high], self._leases, self._base)
             case ["compact", revision]:
                 await self._store.compact(revision + self._base)
             case ["grant", number, ttl_s]:
@@ -312,7 +302,7 @@ class Backend:
         return ["done"]
 
 
-# --- the comparison -----------------------------------------------------------------------------------------------------
+# --- the comparison ---------------------------------------------------------------------------------------------------
 
 
 async def test_generated_histories_give_the_same_results_as_etcds_own_client(
@@ -372,7 +362,8 @@ LEASES: dict[str, list[Step]] = {
         ["revoke", 1], EVERYTHING, ["revoke", 2], EVERYTHING,
     ],
     "a put without a lease frees the key": [
-        ["grant", 1, 60], ["txn", [], [["put", A, A, 1]], []], ["txn", [], [["put", A, A, 0]], []], ["revoke", 1], EVERYTHING,
+        ["grant", 1, 60], ["txn", [], [["put", A, A, 1]], []], ["txn", [], [["put", A, A, 0]], []], ["revoke", 1],
+        EVERYTHING,
     ],
     "a lease without keys raises no revision": [
         ["grant", 1, 60], ["keep", 1], ["revoke", 1], ["txn", [], [["put", A, A, 0]], []],

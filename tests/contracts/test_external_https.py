@@ -16,9 +16,7 @@ pytestmark = pytest.mark.anyio
 TCP_ESTABLISHED = 1
 
 
-@pytest.mark.parametrize(
-    "sent", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"], ids=["silent", "complete"]
-)
+@pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"], ids=["silent", "complete"])
 async def test_a_cancelled_or_finished_request_closes_its_connection_although_the_service_hangs(sent):
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(tls)
@@ -33,9 +31,7 @@ async def test_a_cancelled_or_finished_request_closes_its_connection_although_th
     with contextlib.ExitStack() as sockets:
         listener = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(
-                https.request, f"https://127.0.0.1:{listener.getsockname()[1]}", route, {}, None, 9
-            )
+            tasks.start_soon(https.request, f"https://127.0.0.1:{listener.getsockname()[1]}", route, {}, None, 9)
             connection = await anyio.to_thread.run_sync(respond_and_hang)
             if not sent:
                 tasks.cancel_scope.cancel()

@@ -29,9 +29,7 @@ async def test_a_command_that_nobody_can_do_stops_nothing(side: str, tmp_path: p
         assert len((await store.scan(b"/")).items) == 3
 
 
-async def test_a_caller_that_fails_on_its_answer_has_its_command_done_once(
-    side: str, tmp_path: pathlib.Path
-) -> None:
+async def test_a_caller_that_fails_on_its_answer_has_its_command_done_once(side: str, tmp_path: pathlib.Path) -> None:
     one = stores.SIDES[side]
     async with await one.opening(tmp_path / "store") as store:
         await one.put_and_fail(store, b"/k")
@@ -42,9 +40,7 @@ async def test_a_caller_that_fails_on_its_answer_has_its_command_done_once(
             assert item.version == 1
 
 
-async def test_what_one_member_acknowledged_every_other_reads_at_once(
-    side: str, tmp_path: pathlib.Path
-) -> None:
+async def test_what_one_member_acknowledged_every_other_reads_at_once(side: str, tmp_path: pathlib.Path) -> None:
     async with groups.TRIOS[side](tmp_path) as trio:
         leader = await trio.leader()
         for number in range(READS):
@@ -81,16 +77,12 @@ async def test_an_error_that_says_that_nothing_was_done_is_true(
         trio.deafen(request)
         with pytest.raises((errors.NoQuorumError, errors.UnknownOutcomeError)) as raised:
             await stores.put(trio.stores[request], b"/k")
-        assert await groups.read(trio.stores[leader], b"/k") is not None, (
-            "it was done, and only the answer was lost"
-        )
+        assert await groups.read(trio.stores[leader], b"/k") is not None, "it was done, and only the answer was lost"
         with holes.decisive():
             assert isinstance(raised.value, errors.UnknownOutcomeError)
 
 
-async def test_a_value_of_any_size_reaches_every_member_in_one_piece(
-    side: str, tmp_path: pathlib.Path
-) -> None:
+async def test_a_value_of_any_size_reaches_every_member_in_one_piece(side: str, tmp_path: pathlib.Path) -> None:
     async with groups.TRIOS[side](tmp_path) as trio:
         leader = await trio.leader()
         for number, count in enumerate((4, 240, 260, 1200)):

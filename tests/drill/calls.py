@@ -15,7 +15,9 @@ def _choices(chain):
 
 
 def _set_port(chain, name, port, *options):
-    """Give the till of a branch a port, or remove the till and its caller if `port` is 0. Return whether that was accepted."""
+    """Give the till of a branch a port, or remove the till and its caller if `port` is 0. Return whether that was
+    accepted.
+    """
     with changes.requested(chain) as result:
         if "--now" in options:
             changes.plain(chain)
@@ -30,7 +32,9 @@ def _called_port(chain, name):
 
 @step(_choices)
 def open_the_window_of_a_callee(chain, name):
-    """A new port waits for its window, and a technician opens the window of the till's server. The caller must follow."""
+    """A new port waits for its window, and a technician opens the window of the till's server. The caller
+    must follow.
+    """
     signs.add_application(chain)
     if not _set_port(chain, name, OLD_PORT, "--now"):
         return
@@ -43,7 +47,5 @@ def open_the_window_of_a_callee(chain, name):
             chain.record.violations.append(f"P2: the caller at {name} has switched outside its window")
         chain.must("server", "open-window", on=f"{name}-a")
         if not chains.until(lambda: _called_port(chain, name) == NEW_PORT, consistency.FOLLOW_S):
-            chain.record.violations.append(
-                f"P14: the caller at {name} has not followed the till to its new port"
-            )
+            chain.record.violations.append(f"P14: the caller at {name} has not followed the till to its new port")
     _set_port(chain, name, 0, "--now")

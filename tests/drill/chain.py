@@ -114,9 +114,7 @@ def until(condition, seconds):
     while not condition():
         if time.monotonic() > end:
             return False
-        time.sleep(
-            min(0.25 + 2 * (time.monotonic() - started_at), 3.0)
-        )  # a condition that runs a command is costly
+        time.sleep(min(0.25 + 2 * (time.monotonic() - started_at), 3.0))  # a condition that runs a command is costly
         started_at = time.monotonic()
     return True
 
@@ -231,9 +229,12 @@ class Chain:
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
             "keys": {"publish": ["flags/"], **({"outbox": ["sales/{site}/{server}/"]} if self.has_outbox else {})},
-            "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
-            "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"], **({"uplink": self.uplink} if self.uplink else {})}, **sites},
-            "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number, name in enumerate(head_office, 1)},
+            "templates": {"redis": redis, "single-redis": {**redis, "params": single},
+            "shop": {"type": "process", "params": shop_params}, "report": report},
+            "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"],
+            **({"uplink": self.uplink} if self.uplink else {})}, **sites},
+            "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number,
+            name in enumerate(head_office, 1)},
             "roles": core,
             **({"exec": {"user": "nobody"}} if self._has_exec else {}),
             "structure": {network.HEAD_OFFICE: head_office},
@@ -242,7 +243,10 @@ class Chain:
         }  # fmt: skip
 
     def _signs(self):
-        script = 'echo "$VERSION" >> "$JOURNAL$SUFFIX.signs"; [ "$VERSION" = "$(basename "$VERSION" -broken)" ] && exec sleep infinity'
+        script = (
+            'echo "$VERSION" >> "$JOURNAL$SUFFIX.signs"; [ "$VERSION" = "$(basename "$VERSION" '
+            '-broken)" ] && exec sleep infinity'
+        )
         environment = {"VERSION": "{var:version}", "JOURNAL": f"{self.record.journals}/{{server}}"}
         sign = {"type": "process", "params": {"command": ["sh", "-c", script], "environment": environment}}
         if self.signs_token:
@@ -296,9 +300,7 @@ class Chain:
 
     def join(self, server):
         token = next(
-            word
-            for word in self.must("token", "create", "--server", server).split()
-            if word.startswith("tc1.")
+            word for word in self.must("token", "create", "--server", server).split() if word.startswith("tc1.")
         )
         addresses = [network.address(network.HEAD_OFFICE, 1 + at) for at in range(len(self.coordinators))]
         self.must("server", "join", token, *(f"--at={address}:7401" for address in addresses), on=server)
@@ -325,7 +327,9 @@ class Chain:
         self.off.discard(server)
 
     def kill_agent(self, server):
-        """Kill only the server agent, and start it again as a service manager would. The server must have no launcher."""
+        """Kill only the server agent, and start it again as a service manager would. The server must have
+        no launcher.
+        """
         agent = self._agents[server]
         with pathlib.Path(f"/proc/{agent.pid}/ns/mnt").open("rb") as mounts:
             agent.kill()
@@ -367,6 +371,4 @@ class Chain:
 
     def is_calm(self, site):
         """Whether a branch has its line, its machines and its replication."""
-        return site not in {*self.lines, *self.unreplicated} and not self.off & set(
-            self.branches[site].servers
-        )
+        return site not in {*self.lines, *self.unreplicated} and not self.off & set(self.branches[site].servers)

@@ -173,9 +173,7 @@ def unconfirmed_release(chain, cut=""):
         faults.line(chain, cut, "cut")
     time.sleep(CONFIRM_S)
     answers = [client.answers for client in chain.clients.values()]
-    chains.until(
-        lambda: all(one and one[0] != new for at in answers for one in at.values()), promises.NOTICE_S + 5
-    )
+    chains.until(lambda: all(one and one[0] != new for at in answers for one in at.values()), promises.NOTICE_S + 5)
 
 
 @step(lambda chain: [("rollback",), ("abort",)] if "undo" in chain.notes else [], weight=3)
@@ -188,15 +186,9 @@ def undo(chain, how):
             chain.record.lift_keep(chain.branches)
         _request(chain, old)
         options = ("--yes", "--timeout", "30s", *(("--app", "default") if chain.signs else ()))
-        done = (
-            chain.run("rollback", *options) if how == "rollback" else chain.run("rollout", "abort", *options)
-        )
+        done = chain.run("rollback", *options) if how == "rollback" else chain.run("rollout", "abort", *options)
         if done.returncode in REJECTED:  # a rollout in progress is aborted, and a finished one is rolled back
-            done = (
-                chain.run("rollout", "abort", *options)
-                if how == "rollback"
-                else chain.run("rollback", *options)
-            )
+            done = chain.run("rollout", "abort", *options) if how == "rollback" else chain.run("rollback", *options)
         result(done)
     if done.returncode in REJECTED and time.monotonic() > chain.notes.get("frozen", 0) + 60:
         chain.record.violations.append(f"P7: neither an abort nor a rollback was possible: {done.stderr}")
@@ -233,9 +225,7 @@ def fix_one_server_during_a_rotation(chain, name):
 
 
 @step(
-    lambda chain: [
-        (name,) for name, state in chain.lines.items() if state != "slow" and f"{name}-a" not in chain.off
-    ]
+    lambda chain: [(name,) for name, state in chain.lines.items() if state != "slow" and f"{name}-a" not in chain.off]
 )
 def bundle(chain, name):
     """Carry the active revision to a branch that has no line."""
@@ -264,9 +254,7 @@ def publish_key(chain):
     for (server,) in faults.running_servers(chain) if done.returncode == 0 else ():
         held = chain.run("kv", "get", "--local", "flags/sale", on=server).stdout.strip()
         if held != value and f'"{server}"' not in done.stdout:
-            chain.record.violations.append(
-                f"P4: `kv put --wait` does not name {server}, which lacks the value"
-            )
+            chain.record.violations.append(f"P4: `kv put --wait` does not name {server}, which lacks the value")
 
 
 @step(always)

@@ -11,9 +11,7 @@ FOLLOW_S = 45.0
 
 def quiet_branches(chain):
     """The calm branches, if no release is waiting."""
-    is_waiting = any(
-        one.end > time.monotonic() for site in chain.record.sites.values() for one in site.closed_windows
-    )
+    is_waiting = any(one.end > time.monotonic() for site in chain.record.sites.values() for one in site.closed_windows)
     return [] if is_waiting or chain.off else [(name,) for name in chain.branches if chain.is_calm(name)]
 
 

@@ -12,8 +12,7 @@ def _shortened(document):
         del site["type"]
         site["roles"] = {key: role for key, role in site["roles"].items() if role.get("type") != "ic"}
         site["structure"] = {
-            server: [key for key in keys if key in site["roles"]]
-            for server, keys in site["structure"].items()
+            server: [key for key in keys if key in site["roles"]] for server, keys in site["structure"].items()
         }
     kept = ("schema", "keys", "templates", "exec", "applications")
     return {section: document[section] for section in kept if section in document} | {"sites": sites}

@@ -12,7 +12,8 @@ SCRIPT = 'echo "dumping for ticket $TICKET"; sleep 3; echo "no space left" >&2; 
 JOB = {
     "type": "job",
     "run_on": "all",
-    "params": {"command": ["sh", "-c", SCRIPT], "follows": "db1", "parameters": ["ticket"], "retries": 1, "retry_delay": "1s"},
+    "params": {"command": ["sh", "-c", SCRIPT], "follows": "db1", "parameters": ["ticket"], "retries": 1,
+    "retry_delay": "1s"},
 }  # fmt: skip
 
 
@@ -66,9 +67,7 @@ def diagnose_backup(chain, name, way):
     runs = [(run["result"], run["attempts"], run["last_lines"]) for run in _runs(chain, name, ticket)]
     expected = [("failed", 2, f"dumping for ticket {ticket}\nno space left")]
     if runs != expected and started.returncode != 8:  # on a busy machine, the cut can precede the request
-        chain.record.violations.append(
-            f"P7: the history of the backup at {name} has {runs} instead of {expected}"
-        )
+        chain.record.violations.append(f"P7: the history of the backup at {name} has {runs} instead of {expected}")
     machine = json.loads(chain.must("describe", server, "-o", "json"))["server"].get("machine")
     if machine is None or machine["age_s"] < 12 or not machine["disks"] or not machine["programs"]:
         chain.record.violations.append(f"P7: the last facts about the offline server {server} are {machine}")

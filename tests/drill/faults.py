@@ -47,9 +47,7 @@ def reconnect(chain, name):
     time.sleep(15)
 
 
-@step(
-    lambda chain: [(name,) for name, one in chain.branches.items() if one.relays > 1 and chain.is_calm(name)]
-)
+@step(lambda chain: [(name,) for name, one in chain.branches.items() if one.relays > 1 and chain.is_calm(name)])
 def cut_line_of_first_relay(chain, name):
     """The second relay keeps its line, so the branch must be online after a minute."""
     branch = chain.branches[name]
@@ -57,19 +55,12 @@ def cut_line_of_first_relay(chain, name):
     time.sleep(60)
     rows = json.loads(chain.must("servers", "--site", name, "-o", "json"))
     if offline := [row["server"] for row in rows if not row["linked"]]:
-        chain.record.violations.append(
-            f"P7: {offline} are offline, although a relay of their site has a line"
-        )
+        chain.record.violations.append(f"P7: {offline} are offline, although a relay of their site has a line")
     network.block_line_of(name, [])
 
 
 def running_servers(chain):
-    return [
-        (server,)
-        for branch in chain.branches.values()
-        for server in branch.servers
-        if server not in chain.off
-    ]
+    return [(server,) for branch in chain.branches.values() for server in branch.servers if server not in chain.off]
 
 
 def interrupt(chain, server):
@@ -97,9 +88,7 @@ def expect_shop(chain, server):
     _note_reachability(chain)
     answers = chain.clients[site_of(server)].answers
     if chain.record.starts(server) and not chains.until(lambda: answers[server], 120):
-        chain.record.violations.append(
-            f"P5: the shop on {server} did not start after the server was switched on"
-        )
+        chain.record.violations.append(f"P5: the shop on {server} did not start after the server was switched on")
 
 
 @step(lambda chain: [(*server, seconds) for server in running_servers(chain) for seconds in ("5", "25")])
@@ -117,9 +106,7 @@ def pause(chain, server, seconds):
 
 def _replicating(chain):
     return [
-        (name,)
-        for name, branch in chain.branches.items()
-        if branch.standby_order and name not in chain.unreplicated
+        (name,) for name, branch in chain.branches.items() if branch.standby_order and name not in chain.unreplicated
     ]
 
 

@@ -7,7 +7,9 @@ from tests.drill import changes
 from tests.drill.steps import step
 
 JOB_S = 55
-WORKER = f'trap wait TERM; (until [ -e "$0.begin" ]; do sleep 1; done; sleep {JOB_S}; touch "$0.done") & touch "$0.up"; wait'
+WORKER = (
+    f'trap wait TERM; (until [ -e "$0.begin" ]; do sleep 1; done; sleep {JOB_S}; touch "$0.done") & touch "$0.up"; wait'
+)
 
 
 def _calm_branches(chain):

@@ -9,7 +9,9 @@ from tests.drill import faults
 from tests.drill.steps import step
 
 SALES, KILLS = 20, 3
-CONSUMER = 'sale=$(cat); sleep 0.3; grep -q "^$TIERCAST_ENTRY_ID " "$0" || echo "$TIERCAST_ENTRY_ID $sale" >> "$0"; sleep 0.3'
+CONSUMER = (
+    'sale=$(cat); sleep 0.3; grep -q "^$TIERCAST_ENTRY_ID " "$0" || echo "$TIERCAST_ENTRY_ID $sale" >> "$0"; sleep 0.3'
+)
 """A consumer as the manual describes it, which records each ID together with its result."""
 
 
@@ -34,13 +36,9 @@ def send_receipts(chain, name):
     chains.until(lambda: any(item["key"].endswith(sent[-1]) for item in _stored(chain, prefix)), 90)
     journal.write_text("", encoding="utf-8")
     chain.run("kv", "take", prefix, "--", "sh", "-c", 'echo "$TIERCAST_ENTRY_ID $(cat)" >> book')
-    booked = [
-        line for line in journal.read_text(encoding="utf-8").splitlines() if line >= sent[0]
-    ]  # a restore repeats
+    booked = [line for line in journal.read_text(encoding="utf-8").splitlines() if line >= sent[0]]  # a restore repeats
     if booked != [f"{one} receipt {n}" for n, one in enumerate(sent)]:
-        chain.record.violations.append(
-            f"P9: {server} has sent {sent}, but the head office has booked {booked}"
-        )
+        chain.record.violations.append(f"P9: {server} has sent {sent}, but the head office has booked {booked}")
 
 
 def _plain_branches(chain):
@@ -53,7 +51,9 @@ def _plain_branches(chain):
 
 
 def _sell(chain, server, sales):
-    """Send each sale until it is confirmed. Every other sale is sent once more, as by a till that has lost the response."""
+    """Send each sale until it is confirmed. Every other sale is sent once more, as by a till that has lost the
+    response.
+    """
     for number, sale in enumerate(sales):
         words = ("kv", "send", "sales/", sale, "--id", sale)
         for _ in range(1 + number % 2):
@@ -99,9 +99,7 @@ def book_sales_through_kills(chain, name):
     finally:
         _kill(consumers)
     if booked() != sales:
-        chain.record.violations.append(
-            f"P9: {server} has sold {sales}, but the head office has booked {booked()}"
-        )
+        chain.record.violations.append(f"P9: {server} has sold {sales}, but the head office has booked {booked()}")
 
 
 def _kill(consumers):

@@ -12,16 +12,12 @@ RECONNECT_S = 90
 def _resting_branches(chain):
     """Return the branches if nothing has failed anywhere and no release waits, so that no fault excuses a result."""
     windows = (window for site in chain.record.sites.values() for window in site.closed_windows)
-    is_at_rest = all(map(chain.is_calm, chain.branches)) and all(
-        one.end <= time.monotonic() for one in windows
-    )
+    is_at_rest = all(map(chain.is_calm, chain.branches)) and all(one.end <= time.monotonic() for one in windows)
     return [(name,) for name in chain.branches if is_at_rest]
 
 
 def _has_started(chain, name, release):
-    return any(
-        one == release for server in chain.branches[name].servers for _, one, _ in chain.record.starts(server)
-    )
+    return any(one == release for server in chain.branches[name].servers for _, one, _ in chain.record.starts(server))
 
 
 def _disconnect(chain, name):

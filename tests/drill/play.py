@@ -42,10 +42,7 @@ def enabled_kinds(seed):
     """A small random subset of the kinds of step, so that rare combinations occur."""
     rng = random.Random(f"kinds {seed}")
     weighted = [
-        name
-        for name, kind in sorted(steps.KINDS.items())
-        if name != "lose-coordinator"
-        for _ in range(kind.weight)
+        name for name, kind in sorted(steps.KINDS.items()) if name != "lose-coordinator" for _ in range(kind.weight)
     ]
     enabled = {"release", *rng.sample(weighted, rng.randint(4, 9))}
     enabled |= {"lose-coordinator"} if has_three_coordinators(seed) else set()
@@ -70,9 +67,7 @@ def play(chain, seed, planned):
     """Return the violations that the first failing step caused, or an empty list."""
     chain.start_head_office()
     for branch in generate_branches(seed):
-        print(
-            f"{branch.name}: {branch.size} servers, {branch.relays} relays, standby: {bool(branch.standby_order)}"
-        )
+        print(f"{branch.name}: {branch.size} servers, {branch.relays} relays, standby: {bool(branch.standby_order)}")
         chain.prepare_branch(branch)
     if _converge(chain):
         raise chains.SetupError(f"the first document did not converge:\n{chain.run('status').stdout}")

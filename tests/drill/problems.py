@@ -12,18 +12,12 @@ def _problems(chain, name):
     return None if result.returncode else [problem["id"] for problem in json.loads(result.stdout)["problems"]]
 
 
-@step(
-    lambda chain: [
-        (name,) for name in chain.branches if chain.is_calm(name) and chain.offers("notify", "test")
-    ]
-)
+@step(lambda chain: [(name,) for name in chain.branches if chain.is_calm(name) and chain.offers("notify", "test")])
 def watch_outage(chain, name):
     outage = f"site_offline/{name}"
     faults.line(chain, name, "cut")
     if not chains.until(lambda: _problems(chain, name) == [outage], 40):
-        chain.record.violations.append(
-            f"P4: the offline branch {name} has the problems {_problems(chain, name)}"
-        )
+        chain.record.violations.append(f"P4: the offline branch {name} has the problems {_problems(chain, name)}")
     faults.reconnect(chain, name)
     if not chains.until(lambda: (found := _problems(chain, name)) is not None and outage not in found, 60):
         chain.record.violations.append(f"P4: the problem {outage} has outlived its cause")
@@ -51,9 +45,7 @@ def hang_shop(chain, server):
     chain.record.interrupt(server)
     marker.touch()
     if not chains.until(is_listed, promises.NOTICE_S):
-        chain.record.violations.append(
-            f"P4: the shop on {server} hangs, but the problems are {_problems(chain, name)}"
-        )
+        chain.record.violations.append(f"P4: the shop on {server} hangs, but the problems are {_problems(chain, name)}")
     marker.unlink()
     faults.expect_shop(chain, server)
     if not chains.until(lambda: not is_listed(), promises.NOTICE_S):

@@ -21,9 +21,7 @@ def close_periods(chain):
         site, answers, writer = chain.record.sites[name], chain.clients[name].answers, chain.writers[name]
         serving = all(answers.values()) and not chain.off & set(branch.servers)
         up_to_date = set(answers.values()) == {(branch.release, branch.password)}
-        periods = [
-            period for period in site.outages if (up_to_date if period.reason == "change" else serving)
-        ]
+        periods = [period for period in site.outages if (up_to_date if period.reason == "change" else serving)]
         if serving:
             periods += [period for server in branch.servers for period in chain.record.failures[server]]
         if serving and writer.active and (writer.synced or not branch.standby_order):
@@ -53,7 +51,10 @@ def _database(chain, name):
     site, writer, clock = chain.record.sites[name], chain.writers[name], chain.record.clock
     lost = [moment for moment in writer.lost.values() if not _is_exempt(site.losses, moment)]
     if lost:
-        yield f"P1: {name} lost {len(lost)} of {len(writer.acknowledged)} acknowledged writes, the first from {clock(min(lost))}"
+        yield (
+            f"P1: {name} lost {len(lost)} of {len(writer.acknowledged)} acknowledged writes, the first from "
+            f"{clock(min(lost))}"
+        )
     pauses = [period for period in site.losses if period.reason == "pause"]
     for moment in [moment for moment in writer.two_active if not _is_exempt(pauses, moment)][:1]:
         yield f"P1: both instances at {name} accepted writes at {clock(moment)}"
@@ -64,9 +65,7 @@ def _database(chain, name):
 
 def _keep(chain, name):
     outages = chain.record.sites[name].outages
-    failed = [
-        moment for moment in chain.clients[name].failures if not _is_exempt(outages, moment, moment + 2)
-    ]
+    failed = [moment for moment in chain.clients[name].failures if not _is_exempt(outages, moment, moment + 2)]
     if failed:
         yield f"P2: {len(failed)} requests at {name} found no replica, the first at {chain.record.clock(failed[0])}"
 
@@ -76,23 +75,22 @@ def _customer(chain, name):
     for rejection in list(chain.customers[name].rejections):
         end = min(rejection.end, time.monotonic())
         if end > rejection.start + NOTICE_S and not _is_exempt(faults, end - NOTICE_S, end):
-            yield f"P10: the shop on {rejection.reason} has lacked the database's password since {chain.record.clock(rejection.start)}"
+            yield (
+                f"P10: the shop on {rejection.reason} has lacked the database's password since "
+                f"{chain.record.clock(rejection.start)}"
+            )
 
 
 def _windows(record, name, server):
     for moment, release, _ in record.starts(server):
-        if _is_exempt(
-            [window for window in record.sites[name].closed_windows if window.reason == release], moment
-        ):
+        if _is_exempt([window for window in record.sites[name].closed_windows if window.reason == release], moment):
             yield f"P2: {server} started release {release} at {record.clock(moment)}, outside its window"
 
 
 def _restarts(record, name, server):
     site, starts = record.sites[name], record.starts(server)
     for (before, *old), (moment, *new) in itertools.pairwise(starts):
-        requested = any(
-            before < at <= moment and value in new for at, value in (*site.releases, *site.passwords)
-        )
+        requested = any(before < at <= moment and value in new for at, value in (*site.releases, *site.passwords))
         failed = old[0].endswith("-broken") or _is_exempt(record.failures[server], before, moment)
         if old == new and not requested and not failed:
             yield f"P3: the shop on {server} restarted at {record.clock(moment)} without a change or a failure"
@@ -127,7 +125,10 @@ def _deadlines(chain, name, server):
     answer = chain.clients[name].answers[server]
     deadline = answer and chain.record.deadlines.get(answer[0])
     if deadline and time.monotonic() > max(deadline, chain.clients[name].since[server]) + NOTICE_S:
-        yield f"P6: {server} still runs the unconfirmed release {answer[0]}, which was due at {chain.record.clock(deadline)}"
+        yield (
+            f"P6: {server} still runs the unconfirmed release {answer[0]}, which was due at "
+            f"{chain.record.clock(deadline)}"
+        )
 
 
 def _status(chain):
@@ -145,8 +146,6 @@ def _status(chain):
                 yield f"P4: {server} is shown as converged, although it is offline"
             elif server in branch.pair and client.answers[server] is None and client.since[server] < settled:
                 yield f"P4: {server} is shown as converged, although its shop is down"
-        exposed = (
-            branch.standby_order and max(writer.last_protected, chain.record.changed) < settled - NOTICE_S
-        )
+        exposed = branch.standby_order and max(writer.last_protected, chain.record.changed) < settled - NOTICE_S
         if exposed and converged.issuperset(branch.servers) and f"{name}-db" not in status.stdout:
             yield f"P4: `status` does not name the database at {name}, which has no synced standby"

@@ -60,9 +60,7 @@ def pipe_through(chain, name, line):
     with _line(chain, name, line):
         done = chain.run("exec", "--on", f"{name}-b", "-i", "--", "cat", text=text)
     if done.returncode == 0 and done.stdout != text:
-        chain.record.violations.append(
-            f"P7: exec -i returned {len(done.stdout)} of {len(text)} bytes with exit code 0"
-        )
+        chain.record.violations.append(f"P7: exec -i returned {len(done.stdout)} of {len(text)} bytes with exit code 0")
     elif done.returncode and line == "up" and "offline" not in done.stderr:
         chain.record.violations.append(f"P7: exec -i failed on a working line: {done.stderr[-300:]}")
 

@@ -14,7 +14,9 @@ def _calm_branches(chain):
 
 
 def _run_only(chain, name, role="", release=""):
-    """Replace the branch's extra program with one that writes its release into a file. Return whether that is accepted."""
+    """Replace the branch's extra program with one that writes its release into a file. Return whether that
+    is accepted.
+    """
     params = {
         "command": ["sh", "-c", "cat {artifact:app}/RELEASE > data; exec sleep infinity"],
         "artifacts": {"app": f"shop/{release}"},
@@ -22,9 +24,7 @@ def _run_only(chain, name, role="", release=""):
     with changes.requested(chain) as result:
         changes.plain(chain)
         branch = chain.branches[name]
-        branch.more_roles = {
-            key: one for key, one in branch.more_roles.items() if not key.startswith("extra")
-        }
+        branch.more_roles = {key: one for key, one in branch.more_roles.items() if not key.startswith("extra")}
         branch.more_roles |= {role: {"type": "process", "run_on": "all", "params": params}} if role else {}
         result(done := chain.apply("--now", wait=f"{WAIT_S}s"))
     return done.returncode == 0

@@ -42,6 +42,4 @@ def confine_program(chain, name):
     if not (changes.set_role(chain, name, "confined", None) and is_running):
         return
     if not chains.until(lambda: have_all("done") and is_removed(), 60):
-        chain.record.violations.append(
-            f"post_stop has missed the sandbox in {name}, or the private /tmp remains"
-        )
+        chain.record.violations.append(f"post_stop has missed the sandbox in {name}, or the private /tmp remains")

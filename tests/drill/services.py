@@ -33,6 +33,4 @@ def list_services(chain, name, server):
         return services and shops == responding and sum("redis" in one["like"] for one in ready) <= 1
 
     if not chains.until(is_true, SETTLE_S):
-        chain.record.violations.append(
-            f"P4: the services on {server} do not match the shops at {name}: {services}"
-        )
+        chain.record.violations.append(f"P4: the services on {server} do not match the shops at {name}: {services}")

@@ -49,11 +49,7 @@ def _release(chain, *options, suffix="", wait="20s", token=""):
     if done.returncode not in {*changes.REJECTED, NOT_ALLOWED}:
         return before
     chain.signs = before
-    if (
-        not token
-        and "in progress" in done.stderr
-        and not any(word in done.stderr for word in ("migration", "confirm"))
-    ):
+    if not token and "in progress" in done.stderr and not any(word in done.stderr for word in ("migration", "confirm")):
         chain.record.violations.append(f"P14: the shop's rollout blocks the signs: {done.stderr}")
     return None
 
@@ -82,9 +78,7 @@ def _grant(chain):
         if not chains.until(lambda: chain.apply("--now", "--replace").returncode not in changes.REJECTED, 90):
             raise chains.SetupError("the grant was not accepted")
     scopes = ("--scope", "cfg:r", "--scope", "deploy:signs")
-    chain.signs_token = chain.must(
-        "admin", "token", "create", "signs-ci", *scopes
-    ).strip()  # a restore may lose it
+    chain.signs_token = chain.must("admin", "token", "create", "signs-ci", *scopes).strip()  # a restore may lose it
 
 
 @step(lambda chain: [()] if is_possible(chain) and chain.offers("admin token create", "deploy:") else [])

@@ -19,9 +19,7 @@ def _build(chain):
 def _unmanaged(chain):
     """The drill has no network, so it needs the wheels that `make dist` or the soak has downloaded."""
     is_possible = chain.offers("upgrade", "rollback") and release_builds.has_wheels()
-    return [
-        words for words in faults.running_servers(chain) if is_possible and words[0] not in chain.launchers
-    ]
+    return [words for words in faults.running_servers(chain) if is_possible and words[0] not in chain.launchers]
 
 
 @step(_unmanaged)

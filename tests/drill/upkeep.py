@@ -88,9 +88,7 @@ def open_branch(chain):
     chain.prepare_branch(chains.Branch("east", size=2, relays=1, standby_order=3))
     chain.notes.pop("undo", None)
     changes.plain(chain)
-    if not chains.until(
-        lambda: chain.apply("--now", "--replace", wait="40s").returncode not in changes.REJECTED, 90
-    ):
+    if not chains.until(lambda: chain.apply("--now", "--replace", wait="40s").returncode not in changes.REJECTED, 90):
         raise chains.SetupError("the new branch was not accepted")
 
 

@@ -1,4 +1,6 @@
-"""A client, a writer and a customer at each branch. They record what the branch's users experience, and know nothing of Tiercast."""
+"""A client, a writer and a customer at each branch. They record what the branch's users experience, and know nothing of
+Tiercast.
+"""
 
 import abc
 import math
@@ -116,9 +118,7 @@ class Writer(_Witness):
         held = ask_redis(self.addresses[self.active], "smembers writes", 5.0)
         if isinstance(held, set) and "" not in held:
             self._checked = now
-            self.lost = self.lost | {
-                value: self.acknowledged[value] for value in self.acknowledged.keys() - held
-            }
+            self.lost = self.lost | {value: self.acknowledged[value] for value in self.acknowledged.keys() - held}
 
 
 class Customer(_Witness):
@@ -130,7 +130,9 @@ class Customer(_Witness):
         self.stopped = client.stopped
         self.visits = 0
         self.rejections = []
-        """The periods in which the database has rejected the password of a shop, with the shop's server as the reason."""
+        """The periods in which the database has rejected the password of a shop, with the shop's server as
+        the reason.
+        """
 
     def visit(self, _now):
         active = self._writer.active

@@ -1,4 +1,6 @@
-"""A system that machines join and leave: c1 with MIC, an IC in the north once a document says so, and a proxy that loses answers."""
+"""A system that machines join and leave: c1 with MIC, an IC in the north once a document says so, and a proxy that
+loses answers.
+"""
 
 import contextlib
 import socket

@@ -23,9 +23,7 @@ def servers():
     with cluster.World(PLACES) as world:
         world.root.chmod(0o711)
         try:
-            run(
-                world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}"
-            )
+            run(world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}")
             world.start("c1")
             two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")
             run(world, "server enroll n1 -o n1.identity")

@@ -62,9 +62,7 @@ class Running:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WITHIN_S)
         try:
             bearer = {"Authorization": f"Bearer {token or self.world.token.text}"}
-            connection.request(
-                request.method, request.path, body=request.body, headers={**bearer, **request.headers}
-            )
+            connection.request(request.method, request.path, body=request.body, headers={**bearer, **request.headers})
             response = connection.getresponse()
             streams = response.headers.get_content_type() == "text/event-stream"
             return response.status, response.headers, b"" if streams else response.read()
@@ -91,9 +89,7 @@ async def serving() -> AsyncIterator[Running]:
     world = mic_world.World()
     async with world.running() as (served, _), anyio.TemporaryDirectory() as folder:
         root = pathlib.Path(folder)
-        await export.enable_backups(
-            served.ctx, export.Source(disk.DirectoryDisk(root), root / "backups", snapshot)
-        )
+        await export.enable_backups(served.ctx, export.Source(disk.DirectoryDisk(root), root / "backups", snapshot))
         app = server.application(Link(served), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
         runner = await server.serve(app, "127.0.0.1", 0, None)
         try:
@@ -129,9 +125,7 @@ def route_of(method: str, path: str) -> routes.Route | None:
 
 
 @pytest.mark.parametrize(("method", "path"), openapi_requests.operations(DESCRIBED))
-def test_every_response_matches_the_openapi_document(
-    method: str, path: str, request: pytest.FixtureRequest
-) -> None:
+def test_every_response_matches_the_openapi_document(method: str, path: str, request: pytest.FixtureRequest) -> None:
     running: Running = request.getfixturevalue("alone" if path in ENDS_THE_TOKEN else "running")
     route = route_of(method, path)
     promised = {int(status) for status in DESCRIBED["paths"][path][method]["responses"]} | LIBRARY
@@ -169,7 +163,7 @@ def _same(request: str, path: str) -> bool:
     return re.fullmatch(pattern, request.partition("?")[0]) is not None
 
 
-# --- bad input, through to MIC --------------------------------------------------------------------------------------------
+# --- bad input, through to MIC ----------------------------------------------------------------------------------------
 
 CFG = routes.CFG
 ALIASES = b"a: &a [x]\n" + b"".join(b"b%d: &b%d [%s]\n" % (n, n, b"*a, " * 9 + b"*a") for n in range(9))
@@ -178,7 +172,8 @@ BOMBS: dict[str, tuple[bytes, str, int, str]] = {
     "yaml nested without end": (b"[" * 50_000, "application/yaml", 422, "invalid"),
     "mappings nested without end": (b"{a: " * 20_000, "application/yaml", 422, "invalid"),
     "json nested without end": (b'{"schema":' + b"[" * 100_000, "application/json", 400, "syntax"),
-    "a document nested without end": (b'{"schema":"tiercast/1","general":' + b"[" * 40 + b"]" * 40 + b"}", "application/json", 422, "invalid"),
+    "a document nested without end": (b'{"schema":"tiercast/1","general":' + b"[" * 40 + b"]" * 40 + b"}",
+    "application/json", 422, "invalid"),
     "an object of python": (b"!!python/object/apply:os.system [id]", "application/yaml", 422, "invalid"),
     "a huge number": (b"schema: tiercast/1\ngeneral: " + b"9" * 5_000, "application/yaml", 422, "invalid"),
     "duplicate keys": (b"schema: tiercast/1\nschema: tiercast/2\n", "application/yaml", 422, "invalid"),
@@ -246,12 +241,8 @@ def test_findings_come_with_their_line_and_a_near_name(running: Running) -> None
         ({"draft": "d-1", "revision": 1}, 400, "usage"),
     ],
 )
-def test_a_missing_source_is_reported(
-    source: dict[str, Any], status: int, code: str, running: Running
-) -> None:
-    got, response = running.post(
-        f"{CFG}/apply", msgspec.json.encode({"source": source}), kind="application/json"
-    )
+def test_a_missing_source_is_reported(source: dict[str, Any], status: int, code: str, running: Running) -> None:
+    got, response = running.post(f"{CFG}/apply", msgspec.json.encode({"source": source}), kind="application/json")
     assert (got, response.code) == (status, code)
     assert response.hint or response.detail
 
@@ -285,9 +276,7 @@ def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str
     if path == "rollback":
         back = running.served.ctx.state.version.revision
         reported = [b'{"to": %d}' % back, b'{"to": %d, "message": "other"}' % back]
-        change = builders.modify(
-            lambda plain: plain["sites"]["central"].update(description="to go back from")
-        )
+        change = builders.modify(lambda plain: plain["sites"]["central"].update(description="to go back from"))
         running.post(f"{CFG}/apply", mic_world.file(change).text.encode(), kind="application/json")
     else:
         reported = [mic_world.file(one).text.encode() for one in bodies[path]]

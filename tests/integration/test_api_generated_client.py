@@ -26,9 +26,7 @@ def test_the_document_is_valid_and_its_schema_names_contain_no_module_path():
 
 @pytest.mark.anyio
 @pytest.mark.system
-async def test_a_generated_client_covers_every_operation_and_reads_the_status(
-    tmp_path, monkeypatch, anyio_backend
-):
+async def test_a_generated_client_covers_every_operation_and_reads_the_status(tmp_path, monkeypatch, anyio_backend):
     generate(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     client_class = importlib.import_module("generated_client").AuthenticatedClient

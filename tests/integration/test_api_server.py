@@ -30,9 +30,7 @@ JSON = {"Content-Type": "application/json", **BEARER}
 
 @contextlib.asynccontextmanager
 async def serving(behind: server.Upstream, *, ready: bool = True) -> AsyncIterator[aiohttp.ClientSession]:
-    app = server.application(
-        behind, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), ready=lambda: ready
-    )
+    app = server.application(behind, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), ready=lambda: ready)
     runner = await server.serve(app, "127.0.0.1", 0, None)
     try:
         async with aiohttp.ClientSession(f"http://127.0.0.1:{runner.addresses[0][1]}") as session:
@@ -388,9 +386,7 @@ async def test_long_polls_have_their_own_connections_and_one_token_leaves_room_f
                 await mic.until(count)
             await get_status(client, path, statuses)
             assert statuses == [507]
-            tasks.start_soon(
-                lambda: client.get(path, headers={"Authorization": BEARER["Authorization"] + "2"})
-            )
+            tasks.start_soon(lambda: client.get(path, headers={"Authorization": BEARER["Authorization"] + "2"}))
             await mic.until(27)
             tasks.cancel_scope.cancel()
 

@@ -52,9 +52,7 @@ class Mic:
         for name in servers:
             number = len(self.events) + 1
             self.events.append(
-                views.Event(
-                    f"{self.term}.{number}", "server", 1.0, fake_mic.ACTIVE, server=name, now="converged"
-                )
+                views.Event(f"{self.term}.{number}", "server", 1.0, fake_mic.ACTIVE, server=name, now="converged")
             )
         self._changed.set()
         self._changed = anyio.Event()
@@ -74,18 +72,14 @@ class Mic:
         if self.away:
             raise AWAY
         if call.token in self.revoked:
-            return "unauthenticated", msgspec.json.encode(
-                apitypes_base.Problem("unauthenticated", "not known")
-            )
+            return "unauthenticated", msgspec.json.encode(apitypes_base.Problem("unauthenticated", "not known"))
         if verb != Verb.EVENTS:
             return "", msgspec.json.encode(fake_mic.GOOD[verb])
         request = msgspec.json.decode(call.body, type=views.Events)
         self.requests.append((call.token, request))
         term, _, number = request.after.partition(".")
         if term != str(self.term):
-            view = views.EventsView(
-                self.last, bool(request.after), (), fake_mic.STATUS, call.token in self.restricted
-            )
+            view = views.EventsView(self.last, bool(request.after), (), fake_mic.STATUS, call.token in self.restricted)
             return "", msgspec.json.encode(view)
         if request.wait_s and int(number) >= len(self.events):
             with anyio.move_on_after(request.wait_s):
@@ -96,8 +90,7 @@ class Mic:
                 return await self.ask(verb, data)
         hidden = call.token in self.restricted
         found = tuple(
-            msgspec.structs.replace(event, reason="" if hidden else "output")
-            for event in self.events[int(number) :]
+            msgspec.structs.replace(event, reason="" if hidden else "output") for event in self.events[int(number) :]
         )
         return "", msgspec.json.encode(views.EventsView(self.last, False, found, output_hidden=hidden))
 
@@ -109,9 +102,7 @@ async def serving(
     *,
     admin: bool = True,
 ) -> AsyncIterator[aiohttp.ClientSession]:
-    app = server.application(
-        behind, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), own=own, admin=admin
-    )
+    app = server.application(behind, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), own=own, admin=admin)
     runner = await server.serve(app, "127.0.0.1", 0, None)
     connector = aiohttp.TCPConnector(limit=0)
     try:
@@ -144,9 +135,7 @@ class Stream:
 
 
 @contextlib.asynccontextmanager
-async def following(
-    session: aiohttp.ClientSession, after: str = "", token: str = "viewer"
-) -> AsyncIterator[Stream]:
+async def following(session: aiohttp.ClientSession, after: str = "", token: str = "viewer") -> AsyncIterator[Stream]:
     headers = {**bearer(token), **({"Last-Event-ID": after} if after else {})}
     async with session.get(EVENTS, headers=headers) as response:
         assert response.status == 200
@@ -350,9 +339,7 @@ async def test_a_viewer_that_does_not_read_is_closed_and_the_others_are_not(
         base = session._base_url
         assert base is not None
         async with await anyio.connect_tcp("127.0.0.1", base.port or 0) as deaf:
-            await deaf.send(
-                f"GET {EVENTS} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer deaf\r\n\r\n".encode()
-            )
+            await deaf.send(f"GET {EVENTS} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer deaf\r\n\r\n".encode())
             assert b"200 OK" in await deaf.receive(64)
             assert await viewers(session) == 2
             number = 0
@@ -429,9 +416,7 @@ class Leaving(fake_mic.FakeUpstream):
 
 
 def own() -> answer_cache.LocalConfig:
-    return answer_cache.LocalConfig(
-        names.Version(1, 41), names.Digest("e" * 64), b'{"schema":"tiercast/1"}', 3.0
-    )
+    return answer_cache.LocalConfig(names.Version(1, 41), names.Digest("e" * 64), b'{"schema":"tiercast/1"}', 3.0)
 
 
 async def test_what_was_answered_before_is_answered_again_with_its_age() -> None:
@@ -489,9 +474,7 @@ async def test_the_servers_own_copy_stands_in_where_mic_has_answered_such_a_ques
         ("GET", f"{CFG}/servers/n1"),
     ],
 )
-async def test_changes_long_polls_and_health_checks_are_never_served_from_the_cache(
-    method: str, path: str
-) -> None:
+async def test_changes_long_polls_and_health_checks_are_never_served_from_the_cache(method: str, path: str) -> None:
     mic = Leaving()
     headers = {**bearer(), "Content-Type": "application/yaml"}
     body = b"schema: tiercast/1\n" if method == "POST" else None

@@ -11,9 +11,7 @@ from tests.support import artifact_trees
 pytestmark = [
     pytest.mark.root,
     pytest.mark.story,
-    pytest.mark.skipif(
-        not branch.is_possible() or shutil.which("nft") is None, reason="needs ip, tc and nft"
-    ),
+    pytest.mark.skipif(not branch.is_possible() or shutil.which("nft") is None, reason="needs ip, tc and nft"),
 ]
 DATA_BYTES = 800_000
 KBIT_PER_S = 1500
@@ -59,9 +57,7 @@ def test_the_old_version_serves_until_the_new_one_has_crossed_a_line_that_is_cut
     results = [result for _, result in system.calls(last_cut)]
     assert results == sorted(results, key=["1", customer.FAILED, "2"].index)  # one interruption: the restart
     assert system.line_bytes() - before < 1.5 * DATA_BYTES  # two servers, and two lost connections
-    system.until(
-        lambda: system.json("roles")["artifacts"] == {"shop/2": {"running": 2}}, "the status is true"
-    )
+    system.until(lambda: system.json("roles")["artifacts"] == {"shop/2": {"running": 2}}, "the status is true")
 
 
 def relay_log(system):

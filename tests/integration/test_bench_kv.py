@@ -78,9 +78,7 @@ def test_the_python_clients_are_compared_in_one_run() -> None:
     assert result.returncode == 0, result.stderr
     values = {(one.case, one.figure): one.value for one in saved.of(result.stdout.splitlines(), "kv").figures}
     for row, peer in (("get", "etcd3"), ("watch", "etcd3"), ("lock", "etcd3"), ("concurrent", "aetcd")):
-        ours, theirs = (
-            values[python_client.describe_case(name, 1), f"{row}_p50_ms"] for name in ("tiercast", peer)
-        )
+        ours, theirs = (values[python_client.describe_case(name, 1), f"{row}_p50_ms"] for name in ("tiercast", peer))
         ratio = values[python_client.describe_case(f"tiercast against {peer}", 1), f"{row}_ratio"]
         assert min(ours, theirs) > 0
         assert ratio == pytest.approx(ours / theirs, rel=0.01)

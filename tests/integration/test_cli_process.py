@@ -1,4 +1,6 @@
-"""The command as its user meets it: a process of its own, mutual distrust by TLS, a terminal, Ctrl-C, a WS that restarts."""
+"""The command as its user meets it: a process of its own, mutual distrust by TLS, a terminal, Ctrl-C, a WS that
+restarts.
+"""
 
 import contextlib
 import os
@@ -273,9 +275,7 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
             )
             process.send_signal(signal.SIGINT)
             await conditions.eventually(
-                lambda: screen.shows(
-                    "detached; the rollout continues; follow it with `tiercast status ro-7 -w`"
-                )
+                lambda: screen.shows("detached; the rollout continues; follow it with `tiercast status ro-7 -w`")
             )
             out = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S)[0])
         screen.close()
@@ -305,9 +305,7 @@ async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_una
     listener = await anyio.create_tcp_listener(local_host="127.0.0.1", local_port=0)
     address = listener.extra(anyio.abc.SocketAttribute.local_address)
     made.tls.check_hostname = False
-    client = https.HttpsClient(
-        contexts.Context(f"https://127.0.0.1:{address[1]}", made.authority.ca_pem.decode())
-    )
+    client = https.HttpsClient(contexts.Context(f"https://127.0.0.1:{address[1]}", made.authority.ca_pem.decode()))
 
     async def hangs_up(stream: anyio.abc.SocketStream) -> None:
         secure = await anyio.streams.tls.TLSStream.wrap(

@@ -69,9 +69,7 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
             )
             screen.type(CTRL_C)
             await conditions.eventually(
-                lambda: screen.shows(
-                    "detached; the rollout continues; follow it with `tiercast status ro-7 -w`"
-                )
+                lambda: screen.shows("detached; the rollout continues; follow it with `tiercast status ro-7 -w`")
             )
             await left(running)
         assert running.returncode == 130

@@ -14,9 +14,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.system]
 
 
 def yaml_block(page, containing):
-    blocks = re.findall(
-        r"```yaml\n(.*?)```", (standby_site.PAGES / page).read_text(encoding="utf-8"), re.DOTALL
-    )
+    blocks = re.findall(r"```yaml\n(.*?)```", (standby_site.PAGES / page).read_text(encoding="utf-8"), re.DOTALL)
     return yaml.safe_load(next(block for block in blocks if containing in block))
 
 
@@ -31,18 +29,14 @@ def test_redis_keeps_its_snapshot_and_is_replaced_when_it_is_suspended():
             files["redis.conf"] = documented
             site.run("apply", site.document(), "--yes", "--wait", "all")
             first.wait_for("n2")
-        assert (
-            site.query("n2", ("redis-cli", "-h", "{host}", "config", "get", "appendonly")).split()[1] == "yes"
-        )
+        assert site.query("n2", ("redis-cli", "-h", "{host}", "config", "get", "appendonly")).split()[1] == "yes"
         assert first.lost("n2") == 0
 
         second = replacements.add_standby(site)
         conditions.until(lambda: not second.lost("n1"), "the standby has every write")
         (pid,) = (pid for pid, (name, _) in standbys.processes(site, "n2").items() if name == "redis-server")
         conditions.stopped([pid])
-        conditions.until(
-            lambda: site.ask("n1", site.database.write, 1) == "1", "the standby has taken over", 90.0
-        )
+        conditions.until(lambda: site.ask("n1", site.database.write, 1) == "1", "the standby has taken over", 90.0)
         assert (first.lost("n1"), second.lost("n1")) == (0, 0)
 
 
@@ -51,9 +45,7 @@ def test_postgresql_keeps_unlogged_tables_synchronous_commits_and_its_password()
     site = standby_site.Site(standby_site.POSTGRESQL, 2, lease_s=20, stop_s=10)
     params, password = site.template["params"], yaml_block("secrets.md", "password.sh")
     params["files"] |= yaml_block("standbys-postgresql.md", "synchronous_standby_names = 'standby'")["files"]
-    params["files"] |= {
-        name: text.replace("{secret_value:db}", "first") for name, text in password["files"].items()
-    }
+    params["files"] |= {name: text.replace("{secret_value:db}", "first") for name, text in password["files"].items()}
     params["pre_start"] = password["pre_start"]
 
     def sql(server, text):

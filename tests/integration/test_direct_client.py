@@ -125,8 +125,7 @@ def test_the_largest_values_pass_in_both_directions_from_several_threads(system)
 def test_a_write_whose_response_is_lost_is_repeated_over_https_without_a_second_effect(system):
     client = system.client(retry=0)
     system.world.store.after = lambda txn: (
-        any(getattr(operation, "key", b"") == keys.KV + b"a" for operation in txn.success)
-        and drop_connections(system)
+        any(getattr(operation, "key", b"") == keys.KV + b"a" for operation in txn.success) and drop_connections(system)
     )
     revision = client.put("a", "1")
     item = client.get("a")
@@ -166,9 +165,7 @@ def test_an_older_system_gets_no_request_for_its_endpoints_on_every_call(system,
 def test_calls_complete_while_the_attempt_to_connect_hangs(system, monkeypatch):
     monkeypatch.setattr(direct, "CONNECT_S", 600)
     with socket.create_server((direct_world.HOST, 0)) as silent:
-        system.service.list_endpoints = lambda: (
-            kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),
-        )
+        system.service.list_endpoints = lambda: (kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),)
         client = system.client(path="any")
         for number in range(20):
             client.put("a", str(number))
@@ -280,9 +277,7 @@ def test_the_tasks_of_successive_event_loops_share_one_connection(system, monkey
     async def work(key):
         async with contextlib.aclosing(client.watch(key, prefix=True)) as watch:
             await anext(watch)
-            revisions = await asyncio.gather(
-                *(client.put(f"{key}{number}", "x" * 20_000) for number in range(200))
-            )
+            revisions = await asyncio.gather(*(client.put(f"{key}{number}", "x" * 20_000) for number in range(200)))
             seen = []
             while len(seen) < len(revisions):
                 seen += [event.item.mod_revision for event in (await anext(watch)).events]
@@ -347,9 +342,7 @@ def test_a_busy_writer_does_not_starve_a_transaction_whose_condition_is_false(sy
         return await commit(txn)
 
     monkeypatch.setattr(system.world.store, "commit", commit_after_another_write)
-    done = client.txn(
-        [tiercast.Compare("a", *condition)], [tiercast.Put("b", "yes")], [tiercast.Put("b", "no")]
-    )
+    done = client.txn([tiercast.Compare("a", *condition)], [tiercast.Put("b", "yes")], [tiercast.Put("b", "no")])
     assert (done.succeeded, client.get("b").text) == (False, "no")
 
 
@@ -458,9 +451,7 @@ def test_a_large_call_on_a_slow_line_outlasts_its_timeout_in_both_directions(sys
     monkeypatch.setattr(direct_connection, "time", line)  # a stall of the line's thread is then no silence
     session.data_received = slow_down(session.data_received, line)
     write = slow_down(session._transport.write, line)
-    session._outgoing._transport = types.SimpleNamespace(
-        write=write, is_closing=session._transport.is_closing
-    )
+    session._outgoing._transport = types.SimpleNamespace(write=write, is_closing=session._transport.is_closing)
     client.put("a", value)
     assert client.get("a").value == value
     assert system.https_verbs == ["kv.endpoints"]
@@ -473,9 +464,7 @@ def test_a_call_without_a_response_times_out_although_pings_are_answered(system,
     client._api._response_s = 0.5
     (session,) = system.direct.sessions
     session._start = lambda _request: None
-    with contextlib.suppress(
-        errors.UnreachableError
-    ):  # on a busy machine, a late pong moves the call to HTTPS
+    with contextlib.suppress(errors.UnreachableError):  # on a busy machine, a late pong moves the call to HTTPS
         client.get("a")
     assert system.count("kv.get") == 0
 
@@ -525,9 +514,7 @@ def test_the_first_listing_of_a_watch_does_not_wait_like_a_stream_for_a_blocked_
         concurrent.futures.ThreadPoolExecutor(1) as threads,
         socket.create_server((direct_world.HOST, 0)) as silent,
     ):
-        system.service.list_endpoints = lambda: (
-            kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),
-        )
+        system.service.list_endpoints = lambda: (kv.Endpoint(host=direct_world.HOST, port=silent.getsockname()[1]),)
         assert threads.submit(next, system.client(path="any").watch("a")).result(WITHIN_S).reset
 
 
@@ -571,9 +558,7 @@ def test_an_event_loop_that_is_dropped_unclosed_is_freed_and_passes_on_its_conne
 
 def test_a_closed_https_connection_ends_even_if_the_client_does_not_confirm_the_end(system, monkeypatch):
     monkeypatch.setattr(connections, "SHUTDOWN_S", 0.05)
-    plain = socket.create_connection(
-        (direct_world.HOST, int(system.url.rpartition(":")[2])), direct_world.WITHIN_S
-    )
+    plain = socket.create_connection((direct_world.HOST, int(system.url.rpartition(":")[2])), direct_world.WITHIN_S)
     context = tls.pinned_client_context(system.ca.read_bytes())
     with plain.dup() as raw, context.wrap_socket(plain, server_hostname=direct_world.HOST) as secured:
         secured.sendall(b"GET /livez HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")

@@ -119,7 +119,8 @@ def start_unconfirmed_put(system, patch, *, is_replicated, quorum_s=direct_world
 def test_a_put_has_one_effect_if_its_leader_is_cut_off_and_returns(system, monkeypatch, is_replicated):
     with monkeypatch.context() as patch:
         peer = start_unconfirmed_put(system, patch, is_replicated=is_replicated)
-        # The read returns only after a new leader has committed an entry, which decides the outcome of the first attempt.
+        # The read returns only after a new leader has committed an entry, which decides the outcome of the first
+        # attempt.
         successor = system.group.stores[others(system)[0]]
         assert system.portal.call(successor.get, keys.KV + b"a").version == (2 if is_replicated else 1)
     done = msgspec.json.decode(peer.receive().body)

@@ -1,4 +1,6 @@
-"""etcdctl, as Debian has it, against our listener: real TLS, a MIC over the memory store, and whoever must be refused."""
+"""etcdctl, as Debian has it, against our listener: real TLS, a MIC over the memory store, and whoever must
+be refused.
+"""
 
 import json
 import os
@@ -40,9 +42,7 @@ TODAY = clock.SystemClock().wall() - mic_world.Clock(0.0).wall()  # etcdctl look
 class Shop:
     """A MIC with its listener, and a machine with an identity that runs etcdctl."""
 
-    def __init__(
-        self, world: mic_world.World, served: service.Mic, directory: pathlib.Path, port: int
-    ) -> None:
+    def __init__(self, world: mic_world.World, served: service.Mic, directory: pathlib.Path, port: int) -> None:
         self.world = world
         self.mic = served
         self.directory = directory
@@ -223,9 +223,7 @@ async def test_leases_are_granted_kept_looked_at_and_revoked(tmp_path: pathlib.P
         reported = await shop.good("lease", "timetolive", number, "--keys")
         assert "granted with TTL(60s)" in reported
         assert "attached keys([eph])" in reported
-        assert f"lease {number} keepalived with TTL(60)" in await shop.good(
-            "lease", "keep-alive", "--once", number
-        )
+        assert f"lease {number} keepalived with TTL(60)" in await shop.good("lease", "keep-alive", "--once", number)
         assert number in await shop.good("lease", "list")
         assert await shop.good("lease", "revoke", number) == f"lease {number} revoked\n"
         assert await shop.good("get", "eph") == ""
@@ -250,12 +248,8 @@ async def test_nobody_does_anything_without_a_token_or_beyond_its_rights(tmp_pat
             assert (code != 0, sentence in error) == (True, True)
             assert error.count("retrying") <= 1, "etcd's client asks once where it knows the sentence"
         viewer = tokens.new_token(shop.world.random)
-        record = accounts.TokenRecord(
-            viewer.id, tokens.digest(viewer.text), "vic", accounts.Rank.VIEWER, 0.0, "acme"
-        )
-        shop.world.store._apply(
-            commands.Txn(success=(commands.put(record.key, msgspec.msgpack.encode(record)),))
-        )
+        record = accounts.TokenRecord(viewer.id, tokens.digest(viewer.text), "vic", accounts.Rank.VIEWER, 0.0, "acme")
+        shop.world.store._apply(commands.Txn(success=(commands.put(record.key, msgspec.msgpack.encode(record)),)))
         code, out, _error = await shop.etcdctl("get", "a", user=f"vic:{viewer.text}")
         assert (code, out) == (0, "")
         code, _out, error = await shop.etcdctl("put", "a", "1", user=f"vic:{viewer.text}")

@@ -1,4 +1,6 @@
-"""What etcd's API may cost and how long a right lasts in it: streams outlive no right, and no answer is larger than a client takes."""
+"""What etcd's API may cost and how long a right lasts in it: streams outlive no right, and no answer is larger than a
+client takes.
+"""
 
 import contextlib
 import pathlib
@@ -23,9 +25,7 @@ from tests.support import conditions, resource_metrics
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
 
-def known(
-    shop: shops.Shop, name: str, rank: accounts.Rank, *narrowed: str
-) -> tuple[str, accounts.TokenRecord]:
+def known(shop: shops.Shop, name: str, rank: accounts.Rank, *narrowed: str) -> tuple[str, accounts.TokenRecord]:
     """`name:token` of somebody new."""
     made = tokens.new_token(shop.world.random)
     record = accounts.TokenRecord(
@@ -49,16 +49,12 @@ async def ended(watch: "subprocess.Popen[str]") -> tuple[str, str]:
     return await anyio.to_thread.run_sync(lambda: watch.communicate(timeout=shops.WAIT_S))
 
 
-async def test_a_watch_ends_with_the_right_to_it(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_watch_ends_with_the_right_to_it(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "AGAIN_S", 0.05)
     async with shops.opened(tmp_path) as shop:
         user, record = known(shop, "vic", accounts.Rank.VIEWER)
         words, environment = shop.command("watch", "app/", "--prefix", user=user)
-        watch = subprocess.Popen(
-            words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-        )
+        watch = subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         try:
             assert watch.stdout is not None
             first = watch.stdout.readline
@@ -68,11 +64,7 @@ async def test_a_watch_ends_with_the_right_to_it(
                 tasks.cancel_scope.cancel()
             _store(shop, commands.delete(record.key))
             _out, error = await ended(watch)
-            assert (
-                "watch is canceled by the server" in error
-                or "permission denied" in error
-                or "auth token" in error
-            )
+            assert "watch is canceled by the server" in error or "permission denied" in error or "auth token" in error
         finally:
             watch.kill()
             await anyio.to_thread.run_sync(watch.wait)
@@ -119,9 +111,7 @@ async def test_an_account_at_its_limit_of_streams_is_refused_and_a_full_port_ope
         assert "store/etcd-port-connections" in problem_ids()
 
 
-async def test_what_would_answer_too_much_is_not_begun(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_would_answer_too_much_is_not_begun(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The request used to be executed first and then rejected, so the client could not know the outcome."""
     monkeypatch.setattr(limits, "KV_ETCD_ANSWER_BYTES", 1000)
     async with shops.opened(tmp_path) as shop:
@@ -146,9 +136,7 @@ async def test_a_scoped_token_reads_its_prefix_in_pages_that_are_cut_by_size(tmp
             await shop.good("put", key, "x" * 400, "--lease", lease)
         pages = []
         for start in ("app/", "app/c"):
-            _code, out, _error = await shop.etcdctl(
-                "get", start, "app0", "--limit=100", "-w", "json", user=user
-            )
+            _code, out, _error = await shop.etcdctl("get", start, "app0", "--limit=100", "-w", "json", user=user)
             page = msgspec.json.decode(out)
             pages.append((len(page["kvs"]), page.get("more", False), page["count"]))
         assert pages == [(2, True, 3), (1, False, 1)]
@@ -207,9 +195,7 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
         )
         trusted = [outsider.ca_pem]
         made = listener.Listener(shop.mic)
-        shop.port = await made.listen(
-            "127.0.0.1", ports.free(), lambda: listener.Tls(cert, key, b"".join(trusted))
-        )
+        shop.port = await made.listen("127.0.0.1", ports.free(), lambda: listener.Tls(cert, key, b"".join(trusted)))
         try:
             assert (await shop.etcdctl("put", "a", "1"))[0] != 0
             trusted.append(world.authority.ca_pem)

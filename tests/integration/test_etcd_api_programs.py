@@ -43,9 +43,7 @@ async def test_the_python_example_of_the_manual_runs(tmp_path: pathlib.Path) -> 
         await as_program(shop, tmp_path / "app", "kv:/kv/app/:rw", "kv:/kv//locks/:rw")
         program = example.replace("10.1.0.11", "127.0.0.1").replace("2379", str(shop.port))
         environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-        result = await anyio.run_process(
-            [sys.executable, "-c", program], cwd=tmp_path, env=environment, check=False
-        )
+        result = await anyio.run_process([sys.executable, "-c", program], cwd=tmp_path, env=environment, check=False)
     assert result.stdout == b"b'green'\n", result.stderr.decode()
 
 
@@ -63,9 +61,7 @@ async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(tmp_pa
         await shop.world.ask(shop.mic, Verb.TOKEN_REVOKE, apitypes_people.RevokeToken(issued.id))
         for user in ("", other):
             code, _out, error = await shop.etcdctl("get", "app/a", user=user)
-            assert (code != 0, error.count("permission denied")) == (True, 2), (
-                "a warning and the error: one try"
-            )
+            assert (code != 0, error.count("permission denied")) == (True, 2), "a warning and the error: one try"
 
 
 async def test_a_token_alone_is_enough_where_the_role_says_so(tmp_path: pathlib.Path) -> None:

@@ -74,9 +74,7 @@ async def test_old_versions_do_not_fill_an_etcd_that_has_no_other_keys(tmp_path)
             assert (await store.scan(b"/same", revision=last.revision - 1)).items
 
 
-async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_when_it_is_full(
-    tmp_path, monkeypatch
-):
+async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_when_it_is_full(tmp_path, monkeypatch):
     monkeypatch.setattr(export, "POSTPONED_RETRY_S", 0.05)
     with etcd_with_quota(tmp_path, 8 * MIB) as cluster:
         first = cluster.ask("e0", "/v3/kv/put", key=b"/other", value=b"1")["header"]["revision"]
@@ -136,9 +134,7 @@ async def slow_line(cluster, delay_s):
 
     async with await asyncio.start_server(attend, etcd_cluster.HOST, 0) as server:
         try:
-            yield access.Access(
-                access.Address((f"{etcd_cluster.HOST}:{server.sockets[0].getsockname()[1]}",), "/slow")
-            )
+            yield access.Access(access.Address((f"{etcd_cluster.HOST}:{server.sockets[0].getsockname()[1]}",), "/slow"))
         finally:
             for task in connections:
                 task.cancel()

@@ -49,9 +49,7 @@ class Strict:
         ca, cert, key = (*files, None, None, None)[:3]
         used = engine.access_from_options(f"etcd://{endpoint}/x", ca, None, cert, key)
         assert used is not None
-        return store.EtcdStore(
-            used, names.ClusterId("c1"), etcd_cluster.CLOCK, etcd_cluster.RANDOM, create=True
-        )
+        return store.EtcdStore(used, names.ClusterId("c1"), etcd_cluster.CLOCK, etcd_cluster.RANDOM, create=True)
 
 
 @pytest.fixture(scope="module")

@@ -57,9 +57,7 @@ async def until_written(store: port.Store, key: bytes, value: bytes = b"", limit
             try:
                 session = session or await store.open_session()
                 request = commands.RequestId(session, 1, 0)
-                return (
-                    await store.commit(commands.Txn((), (commands.put(key, value),), (), request))
-                ).revision
+                return (await store.commit(commands.Txn((), (commands.put(key, value),), (), request))).revision
             except (errors.NoQuorumError, errors.UnknownOutcomeError):
                 await asyncio.sleep(0.05)
 
@@ -331,9 +329,7 @@ async def test_a_wait_that_is_given_up_loses_nothing(store: port.Store) -> None:
     await watch.next()
     for number in range(4):
         await store.commit(
-            commands.Txn(
-                success=tuple(commands.put(b"/w/%d%d" % (number, n), bytes(400_000)) for n in range(3))
-            )
+            commands.Txn(success=tuple(commands.put(b"/w/%d%d" % (number, n), bytes(400_000)) for n in range(3)))
         )
     found: list[bytes] = []
     patience = 0.001
@@ -405,9 +401,7 @@ async def test_values_over_the_bound_travel_in_pieces_and_leave_with_their_keys(
         await store.commit(put(b"/m/%d" % number, mark))
     assert [item.value for item in (await store.scan(b"/m/")).items] == marks
     with pytest.raises(errors.TooLargeError):
-        await store.commit(
-            commands.Txn(success=tuple(commands.put(b"%01000d" % n, b"") for n in range(3000)))
-        )
+        await store.commit(commands.Txn(success=tuple(commands.put(b"%01000d" % n, b"") for n in range(3000))))
     watch.close()
 
 
@@ -418,14 +412,10 @@ async def test_what_nobody_names_any_more_is_swept(three: etcd_cluster.Cluster, 
         await store.commit(whole)
     at = await store.ensure_connected()
     large = len(
-        three.ask(three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m")[
-            "kvs"
-        ]
+        three.ask(three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m")["kvs"]
     )
     await administration.delete_unused_chunks(store.gateway, at.ours)
-    left = three.ask(
-        three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m"
-    )["kvs"]
+    left = three.ask(three.names[0], "/v3/kv/range", key=at.root.all + b"large/", range_end=at.root.all + b"m")["kvs"]
     assert len(left) * 3 == large
     assert [len(item.value) for item in (await store.scan(b"/v/")).items] == [500_000] * 4
 

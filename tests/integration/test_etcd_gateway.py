@@ -38,9 +38,7 @@ def broken(_request: web.Request) -> None:
 ROOT_ALONE = {"code": 7, "message": "etcdserver: permission denied"}
 STALE = {"code": 16, "message": "etcdserver: invalid auth token"}
 STALE_STREAM = {
-    "as 3.4 says it": {
-        "error": {"grpc_code": 16, "http_code": 401, "message": "etcdserver: invalid auth token"}
-    },
+    "as 3.4 says it": {"error": {"grpc_code": 16, "http_code": 401, "message": "etcdserver: invalid auth token"}},
     "as 3.5 says it": {"error": STALE},
 }
 

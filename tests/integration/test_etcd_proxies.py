@@ -86,8 +86,7 @@ async def test_parallel_large_puts_and_health_checks_pass_through_haproxy(tmp_pa
                         {"metadata": token, "timeout": hostile_peers.ENDS_S},
                     )
                     requests = [
-                        rpc_pb2.PutRequest(key=b"big/%d" % number, value=bytes(200_000))
-                        for number in range(20)
+                        rpc_pb2.PutRequest(key=b"big/%d" % number, value=bytes(200_000)) for number in range(20)
                     ]
                     await asyncio.gather(*(keys.Put(request, **options) for request in requests))
                     stored = await keys.Range(rpc_pb2.RangeRequest(key=b"big/", range_end=b"big0"), **options)
@@ -103,9 +102,7 @@ async def test_a_lease_is_renewed_during_a_large_read_on_a_slow_line(tmp_path):
         async with grpc.aio.secure_channel(f"{ADDRESS}:{port}", credentials, options) as channel:
             keys, leases = rpc_pb2_grpc.KVStub(channel), rpc_pb2_grpc.LeaseStub(channel)
             for number in range(3):
-                await keys.Put(
-                    rpc_pb2.PutRequest(key=b"data/%d" % number, value=bytes(2**20)), metadata=token
-                )
+                await keys.Put(rpc_pb2.PutRequest(key=b"data/%d" % number, value=bytes(2**20)), metadata=token)
             lease = await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=10), metadata=token)
             read = keys.Range(rpc_pb2.RangeRequest(key=b"data/", range_end=b"data0"), metadata=token)
             with anyio.fail_after(hostile_peers.ENDS_S):
@@ -152,9 +149,7 @@ async def test_curl_gets_the_json_api_over_http2(tmp_path):
         assert "result" in (await curl("/v3/lease/keepalive", "-d", '{"ID": "1"}'))[1]
         assert await curl("/health?serializable=true") == ("2 200", {"health": "true"})
         assert [(await curl(path))[0] for path in ("/v3/kv/put", "/v2/keys")] == ["2 405", "2 404"]
-        assert (await curl("/etcdserverpb.KV/Put", "--http1.1", "-H", "Content-Type: application/grpc"))[
-            0
-        ] == "1.1 505"
+        assert (await curl("/etcdserverpb.KV/Put", "--http1.1", "-H", "Content-Type: application/grpc"))[0] == "1.1 505"
 
 
 async def test_json_responses_over_http1_take_turns_at_the_budget_of_the_port(tmp_path, monkeypatch):

@@ -81,9 +81,7 @@ async def test_a_silent_connection_to_a_former_leader_is_closed(monkeypatch):
 
 
 @pytest.mark.parametrize("successor", ["another server", "this server"])
-async def test_a_connection_that_a_frozen_leader_never_answered_reaches_the_next_leader(
-    successor, monkeypatch
-):
+async def test_a_connection_that_a_frozen_leader_never_answered_reaches_the_next_leader(successor, monkeypatch):
     monkeypatch.setattr(etcd_relay, "LEADER_CHECK_S", 0.01)
     monkeypatch.setattr(etcd_relay, "TAKEOVER_S", mic_world.DEADLINE_S)
     old, new, standby = ports.several(3)
@@ -149,6 +147,4 @@ async def test_the_active_coordinator_is_found_from_its_lease_and_the_document()
         async with world.running():
             other = names.ServerId("id-other")
             assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, other).find() == found
-            assert (
-                await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None
-            )
+            assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None

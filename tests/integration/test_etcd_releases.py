@@ -48,9 +48,7 @@ async def held(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Held]:
 
 
 @pytest.mark.parametrize("release", etcd_releases.ALL)
-async def test_a_store_of_a_user_without_root_goes_on_through_an_upgrade_of_etcd(
-    held: Held, release: str
-) -> None:
+async def test_a_store_of_a_user_without_root_goes_on_through_an_upgrade_of_etcd(held: Held, release: str) -> None:
     program = etcd_releases.program(release)
     if release != "installed":
         held.cluster.become(program)

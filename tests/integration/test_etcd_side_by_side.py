@@ -1,7 +1,7 @@
 """The same requests to Debian's etcd and to our listener: every field and every refusal is the same.
 
-What differs and why: ours count the system's own writes among the revisions, so that revisions are compared by the step that
-wrote them.
+What differs and why: ours count the system's own writes among the revisions, so that revisions are compared by the step
+that wrote them.
 """
 
 import json

@@ -1,4 +1,6 @@
-"""A whole system whose MIC keeps its store in a guarded etcd: begun there, disturbed, moved away and back, taken over."""
+"""A whole system whose MIC keeps its store in a guarded etcd: begun there, disturbed, moved away and back,
+taken over.
+"""
 
 import pathlib
 import shutil
@@ -113,9 +115,7 @@ class System:
         for name in PLACES:
             at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
-                answer = control_socket.send_request(
-                    at, control_socket.ControlRequest("status"), timeout_s=2.0
-                )
+                answer = control_socket.send_request(at, control_socket.ControlRequest("status"), timeout_s=2.0)
             except errors.TiercastError as problem:
                 found[name] = problem.message
                 continue
@@ -157,9 +157,7 @@ def init(system: System, address: str, *more: str) -> demo_cluster.Ran:
     )
     command = ("server", "init", *words, "--dir", system.dir("c1"), "--store", address, *more)
     ran = [system.world.run(*command)]
-    while (
-        ran[-1].code == exits.Exit.NO_COORDINATOR and len(ran) < TRIES
-    ):  # the request is retried if etcd is busy
+    while ran[-1].code == exits.Exit.NO_COORDINATOR and len(ran) < TRIES:  # the request is retried if etcd is busy
         ran.append(system.world.run(*command))
     return ran[-1]
 
@@ -216,9 +214,7 @@ def _foreign_ca(system: System) -> pathlib.Path:
 def test_mic_goes_on_by_itself_after_etcd_was_frozen_and_killed(system: System) -> None:
     mic = observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid
     system.etcd.freeze("e0")
-    clusters.until(
-        lambda: not system.active(), lambda: f"no MIC is active without its store: {system.mics()}"
-    )
+    clusters.until(lambda: not system.active(), lambda: f"no MIC is active without its store: {system.mics()}")
     assert system.status_text() == f"first from greet revision {system.revision}"
     system.etcd.kill("e0")
     system.etcd.start("e0")
@@ -290,9 +286,7 @@ def test_a_standby_on_another_server_takes_over(system: System) -> None:
     (old,) = system.active()
     pid = observe.holder((PLACES[old].address, limits.PORT_MIC)).pid
     with conditions.frozen(pid):
-        clusters.until(
-            lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}"
-        )
+        clusters.until(lambda: [n for n in system.active() if n != old], lambda: f"another one: {system.mics()}")
     clusters.until(lambda: system.mics().get(old) == "standby", lambda: f"{old} stands by: {system.mics()}")
     clusters.until(lambda: len(system.active()) == 1, lambda: f"one is active: {system.mics()}")
 
@@ -301,8 +295,6 @@ def test_applying_a_document_moves_the_leadership_to_another_server(system: Syst
     applied = system.apply("alone", "c2", wait="none")
     assert applied.code == 0, applied
     clusters.until(lambda: system.mics() == {"c2": "active"}, lambda: f"c2 alone: {system.mics()}")
-    clusters.until(
-        lambda: system.world.run("kv", "get", "app/leader").out.strip() == "n1", "the keys are there"
-    )
+    clusters.until(lambda: system.world.run("kv", "get", "app/leader").out.strip() == "n1", "the keys are there")
     access = [system.world.directory(name) / "store.json" for name in ("c1", "c3")]
     clusters.until(lambda: not any(one.exists() for one in access), "no password of etcd is left there")

@@ -45,6 +45,4 @@ def test_lines_from_an_outage_arrive_after_a_power_cut_although_their_log_is_gon
         log.unlink()
         world.start("c1")
         world.start("n1")
-        two_site_cluster.until(
-            lambda: has_arrived("sale 1", "sale 2"), "the buffered line is at the head office"
-        )
+        two_site_cluster.until(lambda: has_arrived("sale 1", "sale 2"), "the buffered line is at the head office")

@@ -85,9 +85,7 @@ class Branch:
             step,
         )
         self.visitors.check(step)
-        return next(
-            ((one["active"], one["active_server"]) for one in self.status().get("groups") or ()), None
-        )
+        return next(((one["active"], one["active_server"]) for one in self.status().get("groups") or ()), None)
 
     @property
     def revision(self):

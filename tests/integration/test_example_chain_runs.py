@@ -95,9 +95,7 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
     with contextlib.closing(http.client.HTTPConnection(PLACES["b001-a"].address, 8080, timeout=20)) as till:
         till.request("POST", "/tea")
         receipt = till.getresponse().read().decode().split()[1]
-    two_site_cluster.until(
-        lambda: receipt in run(world, "kv get sales/b001/ --prefix"), "the receipt arrives"
-    )
+    two_site_cluster.until(lambda: receipt in run(world, "kv get sales/b001/ --prefix"), "the receipt arrives")
     assert run(world, "kv take sales/ -- cat") == '{"article": "tea", "tax": "19"}'
 
     run(world, "run backup")

@@ -51,8 +51,11 @@ class Podman:
         self.folder = folder
         (folder / "run").mkdir(parents=True)
         settings = {
-            "CONTAINERS_STORAGE_CONF": f'[storage]\ndriver="vfs"\ngraphroot="{folder}/images"\nrunroot="{folder}/run/storage"\n',
-            "CONTAINERS_CONF": f'[engine]\nruntime="runc"\ntmp_dir="{folder}/run/engine"\nlock_type="file"\nevents_logger="none"\n'
+            "CONTAINERS_STORAGE_CONF": (
+                f'[storage]\ndriver="vfs"\ngraphroot="{folder}/images"\nrunroot="{folder}/run/storage"\n'
+            ),
+            "CONTAINERS_CONF": f'[engine]\nruntime="runc"\ntmp_dir="{folder}/run/engine"\n'
+            'lock_type="file"\nevents_logger="none"\n'
             f'[network]\nnetwork_config_dir="{folder}/networks"\n'
             '[containers]\ndefault_ulimits=["nofile=1024:1024", "nproc=4096:4096"]\n',  # a sandbox may not raise them
         }
@@ -160,8 +163,6 @@ def test_three_containers_share_a_private_network_and_survive_a_restart_and_an_o
     assert page(8000) == "1 32\n2 32\n"
 
     reboot_offline(world)
-    two_site_cluster.until(
-        lambda: page(8000) == "1 32\n2 32\n3 32\n", "the containers serve without the head office"
-    )
+    two_site_cluster.until(lambda: page(8000) == "1 32\n2 32\n3 32\n", "the containers serve without the head office")
     log = world.directory("n1") / "logs/worker.log"
     two_site_cluster.until(lambda: "working for 3" in log.read_text(), "the worker reaches the broker")

@@ -142,13 +142,9 @@ def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_retu
     fleet.run("apply --yes --wait none", fleet.document("second"))
     assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).stderr
     fleet.world.start("s2")
-    two_site_cluster.until(
-        lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started"
-    )
+    two_site_cluster.until(lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started")
     # The server is out of reach for a moment when it moves from the coordinator to its own relay.
-    two_site_cluster.until(
-        lambda: "second" in fleet.world.run("logs", "check-s2").out, "its output has arrived"
-    )
+    two_site_cluster.until(lambda: "second" in fleet.world.run("logs", "check-s2").out, "its output has arrived")
     assert (fleet.state("s2") / "runs").read_text().split() == ["s2"] * 3
 
 
@@ -182,9 +178,7 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
             lambda name=name: world.run("server", "status", "--dir", str(world.directory(name))).code == 0,
             name,
         )
-    fleet.on(
-        "s4", "import --timeout 0s", root / "old.bundle", code=6
-    )  # from which s4 learns where its relay is
+    fleet.on("s4", "import --timeout 0s", root / "old.bundle", code=6)  # from which s4 learns where its relay is
     assert fleet.on("s3", "import --timeout 50s", root / "b3.bundle").out == "s3: ready\ns4: ready\n"
     fleet.on("s4", "run-job check-s4")
     assert (fleet.state("s4") / "seen").read_text() == "release 2open sesame"
@@ -207,6 +201,4 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
     fleet.run("bundle receipt", root / "old.bundle.receipt", code=7)
     listed = json.loads(fleet.run("servers --site b3 -o json").out)
     revision = f"r{json.loads(world.run('status', '-o', 'json').out)['version'][1]}"
-    assert [(one["revision"], one["level"], one["linked"]) for one in listed] == [
-        (revision, "ready", False)
-    ] * 2
+    assert [(one["revision"], one["level"], one["linked"]) for one in listed] == [(revision, "ready", False)] * 2

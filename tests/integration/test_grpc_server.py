@@ -100,9 +100,7 @@ async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
     assert len(reads) == 3
 
 
-async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_rejected(
-    tmp_path, monkeypatch
-):
+async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_rejected(tmp_path, monkeypatch):
     monkeypatch.setattr(handshake_queue, "OVERLOAD", 1)
     monkeypatch.setattr(tcp, "idle_s", lambda _connected: 5.0)
     async with hostile_peers.serving(tmp_path) as served:

@@ -50,9 +50,7 @@ def run(request: pytest.FixtureRequest) -> Iterator[Run]:
 
 
 def of(ours: authority.Authority, name: str) -> credentials.Credentials:
-    return credentials.Credentials(
-        authority.create_identity(ours, names.ServerId(name), WALL), clock.SystemClock()
-    )
+    return credentials.Credentials(authority.create_identity(ours, names.ServerId(name), WALL), clock.SystemClock())
 
 
 @asynccontextmanager
@@ -150,9 +148,7 @@ def test_large_frames_pass_only_after_authentication(run: Run, ours: authority.A
     run(main)
 
 
-def test_an_oversized_frame_closes_an_authenticated_connection_too(
-    run: Run, ours: authority.Authority
-) -> None:
+def test_an_oversized_frame_closes_an_authenticated_connection_too(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             child = linkends.Recorder()
@@ -166,9 +162,7 @@ def test_an_oversized_frame_closes_an_authenticated_connection_too(
     run(main)
 
 
-def test_a_frame_that_only_newer_programs_know_is_skipped_and_counted(
-    run: Run, ours: authority.Authority
-) -> None:
+def test_a_frame_that_only_newer_programs_know_is_skipped_and_counted(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             up = await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
@@ -251,9 +245,7 @@ def test_a_sender_that_waits_for_drained_may_send_any_amount(run: Run, ours: aut
     run(main)
 
 
-def test_a_whole_document_is_requested_at_once_and_heartbeats_overtake_it(
-    run: Run, ours: authority.Authority
-) -> None:
+def test_a_whole_document_is_requested_at_once_and_heartbeats_overtake_it(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
             child = linkends.Recorder()
@@ -333,10 +325,7 @@ def ended(connected: socket.socket) -> bool:
 def test_a_full_listener_rejects_new_connections_and_recovers(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours, links_max=2) as (server, parent):
-            children = [
-                await dial.dial(ADDRESS, server.port, of(ours, f"c{n}"), linkends.Recorder())
-                for n in range(2)
-            ]
+            children = [await dial.dial(ADDRESS, server.port, of(ours, f"c{n}"), linkends.Recorder()) for n in range(2)]
             await parent.until(lambda: len(parent.links) == 2)
             for one in parent.links:
                 one.authenticated()
@@ -360,9 +349,7 @@ def test_both_ends_reject_unauthenticated_peers(run: Run, ours: authority.Author
                 await dial.dial(ADDRESS, server.port, of(other, "stranger"), linkends.Recorder())
             foreign = credentials.Credentials(of(other, "s").identity, clock.SystemClock(), [ours.ca_pem])
             events = linkends.Recorder()
-            await dial.dial(
-                ADDRESS, server.port, foreign, events
-            )  # in TLS 1.3, the child finishes its handshake first
+            await dial.dial(ADDRESS, server.port, foreign, events)  # in TLS 1.3, the child finishes its handshake first
             await events.until(lambda: events.reasons)
             plain = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             plain.check_hostname, plain.verify_mode = False, ssl.CERT_NONE
@@ -376,13 +363,9 @@ def test_both_ends_reject_unauthenticated_peers(run: Run, ours: authority.Author
     run(main)
 
 
-def test_a_peer_of_another_cluster_under_the_same_root_is_refused(
-    run: Run, ours: authority.Authority
-) -> None:
+def test_a_peer_of_another_cluster_under_the_same_root_is_refused(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
-        elsewhere = authority.Authority(
-            names.ClusterId("c2"), ours.ca_key_pem, ours.ca_pem, ours.signing_private
-        )
+        elsewhere = authority.Authority(names.ClusterId("c2"), ours.ca_key_pem, ours.ca_pem, ours.signing_private)
         async with listening(ours) as (server, parent):
             events = linkends.Recorder()
             with pytest.raises(errors.IdentityError, match="another cluster"):

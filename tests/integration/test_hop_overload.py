@@ -33,9 +33,7 @@ async def answered(children):
     session.receive(b"")
     count = 0
     with contextlib.ExitStack() as stack:
-        made = [
-            stack.enter_context(socket.create_connection((ADDRESS, server.port))) for _ in range(children)
-        ]
+        made = [stack.enter_context(socket.create_connection((ADDRESS, server.port))) for _ in range(children)]
         for connected in made:
             connected.sendall(session.unsent)
             connected.setblocking(False)

@@ -19,9 +19,7 @@ from tests.support import conditions
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 
-IDENTITY = authority.create_identity(
-    authority.create_authority(names.ClusterId("c1"), 1e9), names.ServerId("s1"), 1e9
-)
+IDENTITY = authority.create_identity(authority.create_authority(names.ClusterId("c1"), 1e9), names.ServerId("s1"), 1e9)
 CONTEXTS = {True: tls.server_context(IDENTITY), False: tls.client_context(IDENTITY)}
 MUCH = os.urandom(1024) * 1024 * 12  # more than the kernel's buffers hold
 

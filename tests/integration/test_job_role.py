@@ -62,9 +62,7 @@ async def test_a_job_that_ignores_its_timeout_is_killed_with_all_its_processes(t
         submit(folder, 1)
         assert (await result_of(folder, 1)).run.result == "timed-out"
         for name in ("parent", "child"):
-            command_line = pathlib.Path(
-                "/proc", (node.state_of("backup") / name).read_text().strip(), "cmdline"
-            )
+            command_line = pathlib.Path("/proc", (node.state_of("backup") / name).read_text().strip(), "cmdline")
             assert not command_line.exists() or not command_line.read_bytes()
 
 

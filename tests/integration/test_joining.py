@@ -37,9 +37,7 @@ def test_a_machine_joins_by_one_line_and_waits_parked(system: joinworld.System) 
     ran = system.joined("c2")
     assert re.fullmatch(r"joined  c2  id [0-9a-f]{16}  parked", ran.last)
     print(f"joined after {ran.took_s * 1000:.0f} ms")
-    two_site_cluster.until(
-        lambda: system.known("c2").get("linked"), lambda: f"c2 is linked: {system.known('c2')}"
-    )
+    two_site_cluster.until(lambda: system.known("c2").get("linked"), lambda: f"c2 is linked: {system.known('c2')}")
     assert system.known("c2")["sync"] == "parked"
     assert system.known("c2")["id"] == ran.last.split()[3]
     reported = system.own("c2")
@@ -94,10 +92,7 @@ def test_a_line_is_no_good_to_another_key_or_another_system_and_says_why(system:
     _, pin, line_id, secret = line.split(".")
     other = system.world.run(*system.join_words("n4", f"tc1.{'0' * 64}.{line_id}.{secret}"))
     assert other.code == 9, other
-    assert (
-        f"another cluster: its CA has the fingerprint {pin}, but the join token expects {'0' * 64}"
-        in other.stderr
-    )
+    assert f"another cluster: its CA has the fingerprint {pin}, but the join token expects {'0' * 64}" in other.stderr
     guess = system.world.run(*system.join_words("n4", f"tc1.{pin}.{line_id}.{'0' * 64}"))
     assert guess.code == 9, guess
     assert "secret in this join token is wrong" in guess.stderr
@@ -141,9 +136,7 @@ def test_a_machine_joins_through_any_server_and_gets_its_name_later(system: join
 
 def test_who_is_removed_stops_everything_and_is_parked_again(system: joinworld.System) -> None:
     system.apply("n3")
-    two_site_cluster.until(
-        lambda: system.known("n2").get("sync") == "parked", lambda: f"parked: {system.known('n2')}"
-    )
+    two_site_cluster.until(lambda: system.known("n2").get("sync") == "parked", lambda: f"parked: {system.known('n2')}")
     assert not system.greets("n2")
     two_site_cluster.until(lambda: system.own("n2").get("state") == "parked", "it knows it itself")
     two_site_cluster.until(lambda: system.own("n2").get("nodes") == [], "no node is left")
@@ -156,17 +149,11 @@ def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: 
     ran = system.run_when_ready("server", "expel", "n2", "--yes", "-m", "stolen")
     assert "expelled" in ran.stderr
     two_site_cluster.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
-    two_site_cluster.until(
-        lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}"
-    )
+    two_site_cluster.until(lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}")
     text = ": this identity is revoked"
-    two_site_cluster.until(
-        lambda: system.own("n2").get("turned_away", "").endswith(text), lambda: system.own("n2")
-    )
+    two_site_cluster.until(lambda: system.own("n2").get("turned_away", "").endswith(text), lambda: system.own("n2"))
     assert system.own("n2")["parent"] == ""
-    two_site_cluster.until(
-        lambda: system.known("n2").get("reason") == "not installed", lambda: system.known("n2")
-    )
+    two_site_cluster.until(lambda: system.known("n2").get("reason") == "not installed", lambda: system.known("n2"))
     two_site_cluster.until(lambda: system.expelled() == ["n2"], system.expelled)
     assert "expelled: n2" in system.run("status").out
     stopped = system.world.run("server", "stop", "--dir", system.dir("n2"))
@@ -203,9 +190,7 @@ def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: j
     assert left <= {"lock", "logs", "state"}
     two_site_cluster.until(lambda: "n3" in system.expelled(), system.expelled)
     system.joined("n3", at=IC_NORTH)
-    two_site_cluster.until(
-        lambda: system.greets("n3"), "the same directory is a server again, of a new identity"
-    )
+    two_site_cluster.until(lambda: system.greets("n3"), "the same directory is a server again, of a new identity")
 
 
 def test_the_server_of_mic_is_neither_expelled_nor_leaves(system: joinworld.System) -> None:

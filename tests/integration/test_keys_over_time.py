@@ -113,9 +113,7 @@ class Field:
         """Of the rollout of the last revision; empty where nobody says."""
         ran = self.world.run("status", "-o", "json")
         response = msgspec.json.decode(ran.out) if ran.code == 0 else {}
-        return (
-            str(response["rollout"]["state"]) if response and response["version"][1] == self.revision else ""
-        )
+        return str(response["rollout"]["state"]) if response and response["version"][1] == self.revision else ""
 
     def counts(self) -> Mapping[str, int]:
         return {name: clusters.count_processes(self.world.directory(name)) for name in PLACES}
@@ -142,9 +140,7 @@ class Field:
     def pids(self) -> Mapping[str, list[int]]:
         return {
             name: sorted(
-                p.pid
-                for p in cleanup.belonging(self.world.directory(name))
-                if not cleanup.is_fork_server(p.pid)
+                p.pid for p in cleanup.belonging(self.world.directory(name)) if not cleanup.is_fork_server(p.pid)
             )
             for name in ("c1", "n1")
         }
@@ -202,9 +198,7 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
         field.world.start(name)
     field.says("meanwhile", "n1", "n2")
     clusters.until(lambda: field.roots("n1", "n2") == {root}, "they have certificates of the newest CA")
-    clusters.until(
-        lambda: field.state() == "converged", lambda: f"their acks come through their IC: {field.state()}"
-    )
+    clusters.until(lambda: field.state() == "converged", lambda: f"their acks come through their IC: {field.state()}")
     clusters.until(
         lambda: "no rotation is in progress" in field.rotation(),
         lambda: f"old keys are gone: {field.rotation()}",

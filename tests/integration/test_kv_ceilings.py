@@ -94,9 +94,7 @@ def test_every_ceiling_has_a_figure_in_the_manual_a_metric_and_a_problem(system,
     }
     for name, page, metric, resource, _problem in CEILINGS:
         value = DERIVED.get(name) or getattr(limits, name)
-        assert (f"{value // MIB} MiB" if name.endswith("_BYTES") else f"{value:,.0f}") in page_text(page), (
-            name
-        )
+        assert (f"{value // MIB} MiB" if name.endswith("_BYTES") else f"{value:,.0f}") in page_text(page), name
         assert {(metric, resource), (metric.replace("_usage", "_limit"), resource)} <= samples
         (row,) = (line for line in page_text("metrics").splitlines() if line.startswith(f"| `{metric}`"))
         assert not resource or f"`{resource}`" in row

@@ -1,4 +1,6 @@
-"""A full quota of the users' keys, with writers that do not give up, stops no change of the configuration: real store and roles."""
+"""A full quota of the users' keys, with writers that do not give up, stops no change of the configuration: real store
+and roles.
+"""
 
 import pathlib
 
@@ -20,14 +22,10 @@ WRITERS = 8
 
 def labelled(word: str) -> model.Document:
     """The system, with a word that makes it another document."""
-    return builders.modify(
-        lambda plain: plain["servers"]["c1"].update(labels={"word": word}), mic_roles.two_sites()
-    )
+    return builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"word": word}), mic_roles.two_sites())
 
 
-def test_whoever_fills_the_quota_delays_no_apply(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_whoever_fills_the_quota_delays_no_apply(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "KV_QUOTA_BYTES", QUOTA_BYTES)
     codes: dict[str, int] = {}
 

@@ -1,5 +1,5 @@
-"""`kv render --watch` on real processes: from the coordinator, and as a role that keeps the upstreams of nginx up to date
-at a branch whose head office is switched off.
+"""`kv render --watch` on real processes: from the coordinator, and as a role that keeps the upstreams of nginx up to
+date at a branch whose head office is switched off.
 """
 
 import asyncio
@@ -55,7 +55,8 @@ def document_for(root):
     nginx = ["nginx", "-e", "stderr", "-c", f"{root}/nginx.conf"]
     render = ["tiercast", "kv", "render", "--local", "--watch", "{files}/nginx.j2", f"{root}/nginx.conf"]
     upstreams = {
-        "command": [cluster.command(), *render[1:], "--check", "nginx -e stderr -t -c {file}", "--", *nginx, "-s", "reload"],
+        "command": [cluster.command(), *render[1:], "--check", "nginx -e stderr -t -c {file}", "--", *nginx, "-s",
+        "reload"],
         "files": {"nginx.j2": {"text": nginx_template(root), "placeholders": False}},
         "ready": {"exec": ["test", "-e", f"{root}/nginx.conf"]},
     }  # fmt: skip
@@ -81,7 +82,8 @@ def document_for(root):
         "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
         "keys": {"publish": ["flags/"]},
         "templates": {"shop": {"type": "process", "params": shop}},
-        "site_templates": {"branch": {"type": "communication", "domains": ["branch"], "roles": roles, "structure": structure}},
+        "site_templates": {"branch": {"type": "communication", "domains": ["branch"], "roles": roles,
+        "structure": structure}},
         "sites": {
             "central": {"type": "master", "domains": ["acme"]},
             "north": {"like": "branch", "servers": {name: ADDRESSES[f"north-{name}"] for name in "ab"}},
@@ -145,9 +147,7 @@ def wait_for_text(path, text):
 
 
 def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        leases, "RENEWALS", 1
-    )  # a revocation then has 5 s, although the guide's lease is short
+    monkeypatch.setattr(leases, "RENEWALS", 1)  # a revocation then has 5 s, although the guide's lease is short
     page = (manual.DOCS / "how-to" / "coordinate.md").read_text(encoding="utf-8")
     script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     environment = {**os.environ, "PATH": f"{os.path.dirname(cluster.command())}:{os.defpath}"}  # noqa: PTH120 text
@@ -231,9 +231,7 @@ def test_a_watch_that_the_template_no_longer_needs_ends(world, tmp_path):
 def test_a_token_that_may_read_only_two_keys_of_a_folder_can_watch_them(world, tmp_path, monkeypatch):
     succeed(world, "admin", "add", "narrow", "--role", "viewer", "--no-password")
     scopes = ("--scope", "kv:/kv/team/a:r", "--scope", "kv:/kv/team/b:r")
-    token = json.loads(
-        succeed(world, "admin", "token", "create", "narrow", "--ttl", "1d", *scopes, "-o", "json")
-    )
+    token = json.loads(succeed(world, "admin", "token", "create", "narrow", "--ttl", "1d", *scopes, "-o", "json"))
     monkeypatch.setenv("TIERCAST_TOKEN", token["token"])
     with watching(tmp_path, "{{ key('team/a', 'a') }}{{ key('team/b', 'b') }}"):
         wait_for_text(tmp_path / "out", "ab")

@@ -88,9 +88,7 @@ class Pair:
     def log(self, role: str) -> str:
         logs = files_in_use.contents(self.world.directory("n1") / "logs")
         return "\n".join(
-            data.decode(errors="replace")
-            for path, data in logs
-            if path.name.startswith(role) and path.suffix == ".log"
+            data.decode(errors="replace") for path, data in logs if path.name.startswith(role) and path.suffix == ".log"
         )
 
 
@@ -223,9 +221,7 @@ def test_etcdctl_speaks_with_the_mic_of_the_document(pair: Pair) -> None:
 
     def etcdctl(*more: str) -> "subprocess.CompletedProcess[str]":
         environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_USER": f"tool:{token}"}
-        return subprocess.run(
-            [*words, *more], env=environment, capture_output=True, text=True, timeout=60, check=False
-        )
+        return subprocess.run([*words, *more], env=environment, capture_output=True, text=True, timeout=60, check=False)
 
     def puts() -> bool:
         return etcdctl("put", "tool/a", "1").stdout == "OK\n"
@@ -236,9 +232,7 @@ def test_etcdctl_speaks_with_the_mic_of_the_document(pair: Pair) -> None:
     assert (refused.returncode, "permission denied" in refused.stderr) == (1, True)
 
 
-def test_the_example_follows_keys_by_http_from_their_present_values_on(
-    pair: Pair, tmp_path: pathlib.Path
-) -> None:
+def test_the_example_follows_keys_by_http_from_their_present_values_on(pair: Pair, tmp_path: pathlib.Path) -> None:
     known = contexts.read(pair.world.context_file)
     context = known.contexts[known.current]
     ca = tmp_path / "ca.pem"
@@ -267,9 +261,7 @@ def test_the_example_follows_keys_by_http_from_their_present_values_on(
 def test_programs_see_their_servers_view_with_every_parent_away(pair: Pair) -> None:
     here = ("watch", "--local", "--once", "--dir", str(pair.world.directory("n1")))
     seen = "revision 2: icn1, follow"
-    clusters.until(
-        lambda: seen in pair.log("follow"), lambda: f"the program has looked: {pair.log('follow')}"
-    )
+    clusters.until(lambda: seen in pair.log("follow"), lambda: f"the program has looked: {pair.log('follow')}")
     pair.world.cut_power(["c1"])
     assert pair.good(*here).startswith("revision 2 ")
     reported = pair.log("follow").count(seen)

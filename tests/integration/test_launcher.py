@@ -67,7 +67,10 @@ async def test_a_program_gets_exactly_its_environment_a_session_and_private_file
     tmp_path: pathlib.Path,
 ) -> None:
     one = launcher.LinuxLauncher()
-    script = "import os, sys; print(sorted(os.environ), os.getsid(0) == os.getpid(), os.getcwd(), sys.stdin.read()); open('made', 'w')"
+    script = (
+        "import os, sys; print(sorted(os.environ), os.getsid(0) == os.getpid(), os.getcwd(), sys.stdin.read()); "
+        "open('made', 'w')"
+    )
     process = one.spawn(processes.command(tmp_path, *processes.python(script), MINE="1", LC_CTYPE="C"))
     assert await one.wait(process) == effects.Exit(process, 0)
     assert read_output(tmp_path).split() == f"['LC_CTYPE', 'MINE', 'PATH'] True {tmp_path}".split()
@@ -149,9 +152,7 @@ async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib
     """The program dies with its node by the kernel; what it had started is found by its mark."""
     mark = orphans.marker_variables(tmp_path, "web1")
     work = processes.command(tmp_path, *processes.python(FAMILY), **mark)
-    node = subprocess.Popen(
-        [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()], stdout=subprocess.PIPE
-    )
+    node = subprocess.Popen([sys.executable, "-c", NODE, msgspec.json.encode(work).decode()], stdout=subprocess.PIPE)
     assert node.stdout is not None
     with node.stdout:
         pid = int(node.stdout.readline())
@@ -168,9 +169,7 @@ async def test_the_offspring_of_a_killed_node_is_gone_or_found(tmp_path: pathlib
 async def test_a_program_may_open_its_log_anew_and_writes_on_when_its_reader_has_gone(
     tmp_path: pathlib.Path,
 ) -> None:
-    script = (
-        """trap 'echo last; touch written' TERM; echo one; echo two > /dev/stderr; sleep 1000 & wait; wait"""
-    )
+    script = """trap 'echo last; touch written' TERM; echo one; echo two > /dev/stderr; sleep 1000 & wait; wait"""
     work = processes.command(tmp_path, "sh", "-c", script, **orphans.marker_variables(tmp_path, "web1"))
     words = [sys.executable, "-c", NODE, msgspec.json.encode(work).decode()]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL) as node:
@@ -234,9 +233,7 @@ async def test_leftovers_are_found_by_their_record_where_they_bear_no_mark(tmp_p
 async def test_a_record_of_another_process_with_the_same_pid_ends_nobody(tmp_path: pathlib.Path) -> None:
     one = launcher.LinuxLauncher()
     process = one.spawn(processes.command(tmp_path, "sleep", "1000"))
-    orphans.record_main_process(
-        tmp_path, "web1", msgspec.structs.replace(process, start_ticks=process.start_ticks - 1)
-    )
+    orphans.record_main_process(tmp_path, "web1", msgspec.structs.replace(process, start_ticks=process.start_ticks - 1))
     (tmp_path / orphans.RECORDS / "web2.json").write_text("torn", encoding="utf-8")
     assert orphans.kill_all(tmp_path) == ()
     assert one.alive(process)
@@ -304,9 +301,7 @@ async def test_a_keeper_that_broke_keeps_nobody_waiting(tmp_path: pathlib.Path) 
     def broken() -> effects.Command:
         raise RuntimeError("odd")
 
-    process_supervisor = supervisor.ProcessSupervisor(
-        launcher.LinuxLauncher(), clock.SystemClock(), broken, print
-    )
+    process_supervisor = supervisor.ProcessSupervisor(launcher.LinuxLauncher(), clock.SystemClock(), broken, print)
     process_supervisor.set_desired(machine.DesiredState.RUNNING)
     with pytest.raises(ExceptionGroup):
         await process_supervisor.run()

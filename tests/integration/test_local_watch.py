@@ -26,8 +26,7 @@ EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "local_watch.py"
 
 def view(revision: int, **roles: str) -> local_view.LocalView:
     seen = {
-        names.RoleName(name): local_view.LocalRole(kind, f"{name}@n1", "10.2.0.11", {})
-        for name, kind in roles.items()
+        names.RoleName(name): local_view.LocalRole(kind, f"{name}@n1", "10.2.0.11", {}) for name, kind in roles.items()
     }
     return local_view.LocalView(1, revision, f"{revision:064x}", "n1", "north", "placed", "10.2.0.11", seen)
 
@@ -40,9 +39,7 @@ class Server:
         self.now = view(1, web1="process")
         self.document = b'{"schema":"tiercast/1"}'
         self.crowded: list[bool] = []
-        self.window = view_socket.LocalViewServer(
-            lambda: (self.now, self.document), on_crowded=self.crowded.append
-        )
+        self.window = view_socket.LocalViewServer(lambda: (self.now, self.document), on_crowded=self.crowded.append)
 
     def accept(self, now: local_view.LocalView) -> None:
         self.now = now
@@ -57,7 +54,8 @@ async def serving(directory: pathlib.Path, left: int = 0) -> AsyncIterator[Serve
         tasks.start_soon(made.window.serve, made.path)
         await conditions.eventually(lambda: conditions.listens(made.path))
         yield made
-        # anyio ends a reader that is cancelled in the very turn in which its peer hangs up with a complaint of the loop.
+        # anyio ends a reader that is cancelled in the very turn in which its peer hangs up with a complaint of the
+        # loop.
         await conditions.eventually(lambda: made.window._open == left)
         tasks.cancel_scope.cancel()
 
@@ -193,9 +191,7 @@ async def test_the_example_follows_through_a_server_that_goes_and_comes_back(tmp
         async with serving(tmp_path, left=1) as server:
             await conditions.eventually(lambda: server.window._open == 1)
             server.accept(view(2))
-            await conditions.eventually(
-                lambda: out.read_text().splitlines()[-1] == "revision 2: nothing here"
-            )
+            await conditions.eventually(lambda: out.read_text().splitlines()[-1] == "revision 2: nothing here")
         assert out.read_text().count("revision 1") == 1
     finally:
         program.send_signal(signal.SIGTERM)
@@ -211,9 +207,7 @@ def test_the_view_of_a_document_names_the_roles_of_this_server_alone() -> None:
 
 def test_the_example_says_that_it_waits_where_no_server_answers(tmp_path: pathlib.Path) -> None:
     place = str(tmp_path / "view.sock")
-    with subprocess.Popen(
-        [sys.executable, str(EXAMPLE), place], stderr=subprocess.PIPE, text=True
-    ) as waiting:
+    with subprocess.Popen([sys.executable, str(EXAMPLE), place], stderr=subprocess.PIPE, text=True) as waiting:
         assert waiting.stderr is not None
         assert waiting.stderr.readline() == f"{place}: No such file or directory; trying again\n"
         waiting.kill()

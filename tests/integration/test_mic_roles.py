@@ -65,9 +65,7 @@ class Leaf:
         taking = object_verifier.Verifier(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
         self.machine = subscriber.Subscriber(me, taking, boot=1)
         own = credentials.Credentials(identity, CLOCK)
-        self.driver = driver.Driver(
-            _Quiet(self.machine), driver.DriverEnv(CLOCK, RANDOM, own, address), self._perform
-        )
+        self.driver = driver.Driver(_Quiet(self.machine), driver.DriverEnv(CLOCK, RANDOM, own, address), self._perform)
         self.view = role.View(names.NO_VERSION, names.Digest(""), b"")
 
     def follow(self, server: str, address: str, port: int) -> None:
@@ -109,9 +107,7 @@ class _Quiet:
 class SingleServer:
     """One server's directory and the roles in it; the host of a node reduced to its contract."""
 
-    def __init__(
-        self, directory: pathlib.Path, server: str, address: str, tasks: anyio.abc.TaskGroup
-    ) -> None:
+    def __init__(self, directory: pathlib.Path, server: str, address: str, tasks: anyio.abc.TaskGroup) -> None:
         self.directory = directory
         self.server = server
         self.address = address
@@ -205,9 +201,7 @@ async def enrolled(web: ws.WsRole, token: str, directory: pathlib.Path) -> None:
     key = serialization.load_pem_private_key(key_pem, None)
     csr = x509.CertificateSigningRequestBuilder(x509.Name([])).sign(key, hashes.SHA256())  # type: ignore[arg-type]
     pem = csr.public_bytes(serialization.Encoding.PEM).decode()
-    answer = msgspec.convert(
-        await ask(web, token, Verb.ENROLL, base.Enroll("n1", pem)), base.Enrolled, strict=False
-    )
+    answer = msgspec.convert(await ask(web, token, Verb.ENROLL, base.Enroll("n1", pem)), base.Enrolled, strict=False)
     root = disk.DirectoryDisk(directory)
     authority.Identity(
         names.ServerId(answer.server_id),

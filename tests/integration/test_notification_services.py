@@ -113,8 +113,7 @@ async def test_a_crash_and_its_end_arrive_as_e_mails_despite_a_temporary_error_a
         recover(chain, "a1")
         await watch(chain, 20)
     assert [(mail["To"], mail["Subject"]) for mail in inbox.mails] == [
-        ("ops@acme.example", f"[Tiercast] {state}: a: shopa1 on a1 has failed")
-        for state in ("critical", "resolved")
+        ("ops@acme.example", f"[Tiercast] {state}: a: shopa1 on a1 has failed") for state in ("critical", "resolved")
     ]
     assert [inbox.message_ids.count(mail["Message-ID"]) for mail in inbox.mails] == [3, 1]
     assert "/#/role/shopa1" in inbox.mails[0].get_content()
@@ -293,9 +292,7 @@ def alertmanager(folder, address="127.0.0.1:0"):
     words = (f"--config.file={config}", f"--storage.path={folder}", f"--web.listen-address={address}")
     with (
         log.open("wb") as output,
-        subprocess.Popen(
-            ["prometheus-alertmanager", *words, "--cluster.listen-address="], stderr=output
-        ) as process,
+        subprocess.Popen(["prometheus-alertmanager", *words, "--cluster.listen-address="], stderr=output) as process,
     ):
         try:
             deadline = time.monotonic() + 60

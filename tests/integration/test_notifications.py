@@ -39,8 +39,7 @@ def document(world, version):
     hour, broken = dt.datetime.now(dt.UTC).hour, world.root / "broken"
     script = f"while [ ! -e {broken} ]; do sleep 0.2; done; echo no database for {version}; exit 1"
     branches = {
-        f"b{number:03}": {"network": "private", "servers": {f"b{number:03}-a": "127.0.164.2"}}
-        for number in range(97)
+        f"b{number:03}": {"network": "private", "servers": {f"b{number:03}-a": "127.0.164.2"}} for number in range(97)
     }
     whole = {
         "schema": "tiercast/2",
@@ -70,9 +69,7 @@ def test_one_crash_makes_one_message_and_its_end_one_more(webhook):
         webhook.messages.clear()
 
         assert world.run("apply", document(world, "two"), "--yes", "--wait", "none").code == 0
-        clusters.until(
-            lambda: clusters.mic_says(world, "scheduled: 1/98 servers ready, 97 not installed"), "it waits"
-        )
+        clusters.until(lambda: clusters.mic_says(world, "scheduled: 1/98 servers ready, 97 not installed"), "it waits")
         (world.root / "broken").touch()
         clusters.until(lambda: webhook.messages, "the crash is reported")
         status = world.run("status", "--exit-code")

@@ -73,10 +73,7 @@ def restart(world, server):
     world.cut_power([server])
     world.start(server)
     two_site_cluster.until(
-        lambda: (
-            world.run("kv", "del", f"status/north/{server}/x", "--dir", str(world.directory(server))).code
-            == 0
-        ),
+        lambda: world.run("kv", "del", f"status/north/{server}/x", "--dir", str(world.directory(server))).code == 0,
         server,
     )
 
@@ -131,9 +128,7 @@ def client(world):
 def test_a_reported_key_reaches_the_store_and_only_its_server_writes_it(world, client):
     at(world, "a2", "kv", "put", "status/north/a2/till", "open", "--wait")
     listed = json.loads(run(world, "kv", "get", "status/", "--prefix", "-o", "json").out)
-    assert [(item["key"], item["value"]) for item in listed["items"]] == [
-        ("/kv/status/north/a2/till", "open")
-    ]
+    assert [(item["key"], item["value"]) for item in listed["items"]] == [("/kv/status/north/a2/till", "open")]
     assert [(one["server"], one["online"], one["age_s"]) for one in listed["reporters"]] == [("a2", True, 0)]
     for write in (
         lambda: client.put("status/north/a2/till", "closed"),
@@ -180,9 +175,7 @@ def test_the_largest_entry_arrives_and_a_larger_one_is_rejected(world, client):
 
 def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order(world, client):
     world.cut_power(["hq"])
-    sent = {
-        name: [local(world, name).send("sales/", f"{name}-{n}").id for n in range(4)] for name in ("a1", "a2")
-    }
+    sent = {name: [local(world, name).send("sales/", f"{name}-{n}").id for n in range(4)] for name in ("a1", "a2")}
     restart(world, "a2")
     unconfirmed = at(
         world, "a2", "kv", "send", "sales/", "a2-4", "--wait", "--timeout", "100ms", code=exits.Exit.TIMED_OUT
@@ -200,9 +193,7 @@ def test_entries_from_an_outage_and_a_power_cut_are_each_taken_once_and_in_order
     assert [world.ended(one, (), 0).code for one in consumers] == [0, 0]
     lines = pathlib.Path(journal).read_text().splitlines()
     for name, ids in sent.items():
-        assert [line for line in lines if f" {name}-" in line] == [
-            f"{one} {name}-{n}" for n, one in enumerate(ids)
-        ]
+        assert [line for line in lines if f" {name}-" in line] == [f"{one} {name}-{n}" for n, one in enumerate(ids)]
     assert not client.get_prefix("sales/")
 
 

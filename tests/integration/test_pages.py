@@ -83,14 +83,10 @@ def hostile(value):
         "hint",
         "description",
     }
-    return {
-        key: HOSTILE if key in chosen and isinstance(one, str) else hostile(one) for key, one in value.items()
-    }
+    return {key: HOSTILE if key in chosen and isinstance(one, str) else hostile(one) for key, one in value.items()}
 
 
-@pytest.mark.parametrize(
-    ("scheme", "width"), [("light", 1440), pytest.param("dark", 360, marks=pytest.mark.system)]
-)
+@pytest.mark.parametrize(("scheme", "width"), [("light", 1440), pytest.param("dark", 360, marks=pytest.mark.system)])
 async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibility(scheme, width, chromium):
     size = {"width": width, "height": 800}
     async with chromium.opened(browser.Mic(), color_scheme=scheme, viewport=size) as person:
@@ -114,9 +110,7 @@ async def test_text_of_users_stays_text_on_every_page(chromium):
     mic = browser.Mic()
     for verb, answer in mic.answers.items():
         if isinstance(answer, msgspec.Struct) and verb != base.Verb.SECRET_REVEAL:  # its value is binary
-            mic.answers[verb] = msgspec.json.decode(
-                msgspec.json.encode(hostile(plain(answer))), type=type(answer)
-            )
+            mic.answers[verb] = msgspec.json.decode(msgspec.json.encode(hostile(plain(answer))), type=type(answer))
     mic.revisions[41] = msgspec.structs.replace(mic.revisions[41], files=(base.File(HOSTILE, HOSTILE),))
     async with chromium.opened(mic) as person:
         await person.login()
@@ -194,9 +188,7 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromiu
         await expect(page.get_by_text("waits until every server has taken the step before.")).to_be_visible()
         await page.get_by_role("button", name="Retry").click()
         assert await person.sent(base.Verb.STEER) == {"action": "retry", "any_kind": True}
-        rollout(
-            state="stopped", outcome="failed", rollout="ro-7"
-        )  # active everywhere, so only an abort is left
+        rollout(state="stopped", outcome="failed", rollout="ro-7")  # active everywhere, so only an abort is left
         await page.clock.fast_forward(5_000)
         await expect(page.get_by_role("main").locator("header button")).to_have_text(["Undo"])
         await page.get_by_role("button", name="Undo").click()
@@ -242,13 +234,9 @@ async def test_a_job_page_shows_the_history_and_passes_parameters_and_a_server_p
 ):
     mic, replace = browser.Mic(), msgspec.structs.replace
     job = jobs.JobRow("backup", "n1", "north", online=True, parameters={"receipt": None})
-    mic.answers[base.Verb.ROLE] = replace(
-        fake_mic_programs.DESCRIBED, role="backup", type="job", job=job, runs=()
-    )
+    mic.answers[base.Verb.ROLE] = replace(fake_mic_programs.DESCRIBED, role="backup", type="job", job=job, runs=())
     disk, programs = machine_facts.Disk(HOSTILE, 2**34, 2**29), {"web1": machine_facts.Usage(1.5, 2**20)}
-    machine = machine_facts.Reading(
-        0.0, HOSTILE, disks=(disk,), programs=programs, age_s=7200, clock_offset_s=-3.0
-    )
+    machine = machine_facts.Reading(0.0, HOSTILE, disks=(disk,), programs=programs, age_s=7200, clock_offset_s=-3.0)
     described = fake_mic.DESCRIBED
     mic.answers[base.Verb.DESCRIBE] = replace(described, server=replace(described.server, machine=machine))
     async with chromium.opened(mic) as person:
@@ -317,8 +305,7 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
 async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_their_names(chromium):
     mic = browser.Mic()
     many = [
-        fake_mic.server(f"s{n:05}", f"site{n // 250:02}", "failed" if n == 7777 else "converged")
-        for n in range(10_000)
+        fake_mic.server(f"s{n:05}", f"site{n // 250:02}", "failed" if n == 7777 else "converged") for n in range(10_000)
     ]
 
     async def ask(verb, data, before=mic.ask):
@@ -413,6 +400,4 @@ async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_w
 async def test_a_web_role_without_administration_says_where_the_pages_are(chromium):
     async with chromium.opened(browser.Mic(), admin=False) as person:
         await person.page.goto(person.place)
-        await expect(person.page.get_by_role("heading", level=1)).to_have_text(
-            "The web UI is not enabled here"
-        )
+        await expect(person.page.get_by_role("heading", level=1)).to_have_text("The web UI is not enabled here")

@@ -102,9 +102,7 @@ async def test_a_team_sees_only_the_buttons_that_work_for_its_application(anyio_
         page, request = person.page, people.CreateToken(name="signs-ci", scopes=("cfg:r", "deploy:signs"))
         token = (await chain.call(base.Verb.TOKEN_CREATE, request))["token"]
         await chain.apply(with_grant(shop="2"), application="shop", stages=("site:b001",))
-        link = await page.request.post(
-            f"{person.place}/session/link", headers={"Authorization": f"Bearer {token}"}
-        )
+        link = await page.request.post(f"{person.place}/session/link", headers={"Authorization": f"Bearer {token}"})
         await page.goto(f"{person.place}/#login={(await link.json())['code']}")
         await expect(page.get_by_role("navigation", name="Main")).to_be_visible()
         await person.go("role/signs-b001")

@@ -47,9 +47,7 @@ async def follow_the_failure(person):
     await expect(page.get_by_role("log")).to_contain_text("shop-b003-a")
     await expect(page.get_by_role("log")).to_contain_text("shop-b002-a")
     await person.go("history")
-    await expect(page.get_by_role("row").filter(has_text="Revision 3")).to_contain_text(
-        "restart shop (15 roles)"
-    )
+    await expect(page.get_by_role("row").filter(has_text="Revision 3")).to_contain_text("restart shop (15 roles)")
     await page.get_by_role("link", name="Revision 3").click()
     await expect(page.locator("summary").get_by_text("Document", exact=True)).to_be_visible()
     await expect(page.get_by_role("cell", name="source", exact=True)).to_have_count(0)
@@ -66,7 +64,7 @@ async def roll_out_and_abort(person, text):
     page = person.page
     await person.go("change")
     changed = text.replace("access_log off;", "access_log on;").encode()
-    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})  # fmt: skip
+    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})
     await page.get_by_role("button", name="Plan").click()
     await expect(page.get_by_role("row").filter(has_text="6 roles at 6")).to_contain_text("reload in place")
     await expect(page.locator(".sides .added").first).to_contain_text("access_log on;")
@@ -74,7 +72,7 @@ async def roll_out_and_abort(person, text):
     await page.get_by_role("button", name="Withdraw").click()
     await expect(page.get_by_role("button", name="Withdraw")).to_have_count(0)
     await person.go("change")
-    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})  # fmt: skip
+    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})
     await page.get_by_text("Rollout options").click()
     await page.get_by_role("textbox", name="Stages").fill("1, rest")
     await page.get_by_role("button", name="Plan").click()
@@ -163,28 +161,22 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
         page, state = person.page, lambda: chain.mic.ctx.state
         later = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC) + dt.timedelta(days=3)
         release = simulated_chain.source(3).replace('version: "1"', 'version: "2"')
-        number = (await chain.apply(release, window=f"{later:%a} 12:00-13:00", message="prices"))["version"][
-            1
-        ]
+        number = (await chain.apply(release, window=f"{later:%a} 12:00-13:00", message="prices"))["version"][1]
         chain.report()
         await mic_world.until(lambda: state().version.revision == number)
         await person.login()
         await person.go("change")
         hotfix = release.replace('tax: "7"', 'tax: "8"').encode()
-        await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": hotfix})  # fmt: skip
+        await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": hotfix})
         await page.get_by_label("now, everywhere").check()
         await page.get_by_role("button", name="Plan").click()
-        await expect(page.get_by_role("row").filter(has_text="ahead of the window")).to_contain_text(
-            "b001, b003"
-        )
+        await expect(page.get_by_role("row").filter(has_text="ahead of the window")).to_contain_text("b001, b003")
         await page.get_by_role("button", name="Apply").click()
         await expect(page.get_by_role("dialog")).to_contain_text("waiting changes at 2 other sites")
         await page.get_by_role("button", name="Cancel").click()
         await page.get_by_label("Urgent").check()
         await page.get_by_role("button", name="Plan").click()
-        await expect(page.get_by_role("row").filter(has_text="already scheduled")).to_contain_text(
-            "b001, b003"
-        )
+        await expect(page.get_by_role("row").filter(has_text="already scheduled")).to_contain_text("b001, b003")
         await page.get_by_role("button", name="Apply").click()
         await mic_world.until(lambda: state().version.revision == number + 1)
         chain.report("b002")  # a rollback never starts a release early that no server has tried

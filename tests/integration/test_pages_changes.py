@@ -1,4 +1,6 @@
-"""Changes in the pages, in Debian's chromium: the editor, the plan, what must be confirmed, and answers that come late."""
+"""Changes in the pages, in Debian's chromium: the editor, the plan, what must be confirmed, and answers
+that come late.
+"""
 
 import re
 
@@ -58,9 +60,7 @@ async def test_a_plan_shows_findings_at_their_lines_and_is_applied_to_the_base_t
         await page.get_by_role("button", name="Plan").click()
         await expect(page.get_by_role("button", name="Line 4")).to_be_visible()
         await expect(page.locator(".cm-lint-marker-error")).to_have_count(1)
-        await expect(page.locator(".cm-lint-marker-error")).to_have_css(
-            "background-color", "rgb(220, 61, 51)"
-        )
+        await expect(page.locator(".cm-lint-marker-error")).to_have_css("background-color", "rgb(220, 61, 51)")
         await expect(page.locator(".findings")).to_contain_text(fake_mic.FINDING.message)
         await person.go("history")
         await page.go_back()
@@ -82,9 +82,7 @@ async def test_a_plan_shows_findings_at_their_lines_and_is_applied_to_the_base_t
         assert (sent["if_revision"], sent["if_digest"], sent["message"]) == (42, planned.digest, "more of it")
         assert [message for message in person.wrong if "img-src" in message] == []
         assert (sent["stages"], sent["confirm_s"]) == (["1", "50%", "rest"], 300)
-        assert sent["source"]["files"] == [
-            {"name": "two-sites.yaml", "text": "schema: tiercast/1\na: 1\nb: 2\nc: 3\n"}
-        ]
+        assert sent["source"]["files"] == [{"name": "two-sites.yaml", "text": "schema: tiercast/1\na: 1\nb: 2\nc: 3\n"}]
 
 
 async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revision(chromium):
@@ -318,9 +316,7 @@ LATE_EVENT = """addEventListener("hashchange", (event) => {
 
 
 @pytest.mark.parametrize("before_the_page_hears_of_it", [False, True])
-async def test_a_late_answer_does_not_leave_the_page_that_is_open_by_then(
-    chromium, before_the_page_hears_of_it
-):
+async def test_a_late_answer_does_not_leave_the_page_that_is_open_by_then(chromium, before_the_page_hears_of_it):
     mic = browser.Mic()
     came, going_on = held_up(mic, base.Verb.ROLLBACK)
     async with chromium.opened(mic) as person:

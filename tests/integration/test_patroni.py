@@ -1,4 +1,6 @@
-"""Patroni with PostgreSQL over our API of etcd: it starts, changes the primary on demand, and replaces one that was killed."""
+"""Patroni with PostgreSQL over our API of etcd: it starts, changes the primary on demand, and replaces one that was
+killed.
+"""
 
 import contextlib
 import json
@@ -55,7 +57,8 @@ class Node:
             **CONFIGURATION,
             "name": name,
             "restapi": {"listen": self.rest, "connect_address": self.rest},
-            "etcd3": {"host": f"127.0.0.1:{port}", "protocol": "https", "use_proxies": True, "cacert": str(base / "ca.pem"), **identity},
+            "etcd3": {"host": f"127.0.0.1:{port}", "protocol": "https", "use_proxies": True,
+            "cacert": str(base / "ca.pem"), **identity},
             "postgresql": {
                 "listen": f"127.0.0.1:{self.sql}",
                 "connect_address": f"127.0.0.1:{self.sql}",
@@ -64,7 +67,8 @@ class Node:
                 "pgpass": str(base / f"{name}.pass"),
                 "authentication": accounts,
                 "basebackup": [{"checkpoint": "fast"}],
-                "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
+                "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 trust",
+                "host replication all 127.0.0.1/32 trust"],
                 "parameters": {"unix_socket_directories": str(base), "fsync": "off", "shared_buffers": "16MB"},
             },
         }))  # fmt: skip
@@ -108,9 +112,7 @@ class Node:
             "-Atqc",
             statement,
         ]
-        ran = await anyio.to_thread.run_sync(
-            lambda: subprocess.run(words, capture_output=True, text=True, check=False)
-        )
+        ran = await anyio.to_thread.run_sync(lambda: subprocess.run(words, capture_output=True, text=True, check=False))
         assert ran.returncode == 0, ran.stderr
         return ran.stdout.strip()
 
@@ -120,9 +122,7 @@ def base() -> Iterator[pathlib.Path]:
     """A directory that `USER` may enter, unlike those of pytest."""
     made = pathlib.Path(tempfile.mkdtemp(prefix="tc-patroni-"))
     yield made
-    two_site_cluster.until(
-        lambda: not cleanup.belonging(made), lambda: f"all have ended: {cleanup.belonging(made)}"
-    )
+    two_site_cluster.until(lambda: not cleanup.belonging(made), lambda: f"all have ended: {cleanup.belonging(made)}")
     shutil.rmtree(made)  # PostgreSQL removes files of its own until it has ended
 
 
@@ -144,7 +144,9 @@ async def until(session: aiohttp.ClientSession, node: Node, holds: Callable[[dic
 
 
 async def replicated(primary: Node) -> None:
-    """A replica is `running` before it streams. Promoted then, it lacks commits, and the former primary cannot follow it."""
+    """A replica is `running` before it streams. Promoted then, it lacks commits, and the former primary cannot follow
+    it.
+    """
     written = await primary.ask("select pg_current_wal_lsn()")
     question = f"select count(*) from pg_stat_replication where flush_lsn >= '{written}'"
     with anyio.fail_after(shops.WAIT_S):
@@ -184,9 +186,7 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
             change = {"leader": "first", "candidate": "second"}
             async with session.post(f"http://{first.rest}/switchover", json=change) as response:
                 assert response.status == 200, await response.text()
-            await until(
-                session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows
-            )
+            await until(session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows)
             await second.ask("insert into kept values (2)")
             await replicated(second)
             second.kill()

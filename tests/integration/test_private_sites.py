@@ -82,9 +82,7 @@ def network():
                 *(f"addr add {place.address}/24 dev lan" for place in PLACES.values() if place.site == site),
             )
             ip(site, "link set lan up", "route add default via 192.168.1.1")
-            subprocess.run(
-                [*inside(router), "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"], check=True
-            )
+            subprocess.run([*inside(router), "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"], check=True)
             subprocess.run([*inside(router), "nft", "-f", "-"], input=MASQUERADE, text=True, check=True)
         yield
     finally:

@@ -127,9 +127,7 @@ async def test_a_crash_loop_goes_back_to_the_last_good_parameters_and_says_so(tm
         ack = await node.reaches("accepted", "failed", "crash_loop")
         assert "exited with status 7" in ack.detail
         assert "fatal: bad word" in ack.detail
-        await conditions.eventually(
-            lambda: node.acks[-1].detail.endswith("the last good parameters are running")
-        )
+        await conditions.eventually(lambda: node.acks[-1].detail.endswith("the last good parameters are running"))
         await conditions.eventually(lambda: [config for _, config in shown(node)] == ["good", "good"])
         node.take(service(port, "better"))
         await node.reaches("ready")
@@ -148,9 +146,7 @@ async def test_last_good_parameters_outlive_the_node(tmp_path: pathlib.Path) -> 
     async with node.life():
         node.take(bad)
         await node.reaches("accepted", "refused", "command_missing")
-        await conditions.eventually(
-            lambda: node.acks[-1].detail.endswith("the last good parameters are running")
-        )
+        await conditions.eventually(lambda: node.acks[-1].detail.endswith("the last good parameters are running"))
 
 
 @pytest.mark.parametrize(
@@ -195,9 +191,7 @@ async def test_a_taken_port_is_refused_and_tried_again_until_it_is_free(tmp_path
             ack = await node.reaches("accepted", "refused", "port_taken")
             assert {one.code for one in ack.roles} <= {"port_taken", ""}
             taken.close()
-            await conditions.eventually(
-                lambda: any(one.level.label == "ready" for one in node.acks[-1].roles)
-            )
+            await conditions.eventually(lambda: any(one.level.label == "ready" for one in node.acks[-1].roles))
 
 
 def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pathlib.Path) -> None:
@@ -211,9 +205,7 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
         )
         node.start({**plain, "standby": ["sleep", "2000"], "lease": "20s"})
         assert node.change(plain) == "hot"
-        active_state.write_grant(
-            node.layout.nodes, testing.ROLE, active_state.ModeGrant(active_state.Mode.STOPPED)
-        )
+        active_state.write_grant(node.layout.nodes, testing.ROLE, active_state.ModeGrant(active_state.Mode.STOPPED))
         time.sleep(3 * activity.POLL_INTERVAL_S)  # in which it would have ended
         assert node.report().health is role.Health.HEALTHY
 
@@ -384,7 +376,8 @@ async def test_an_unknown_type_is_refused(tmp_path: pathlib.Path) -> None:
 
 def test_a_worker_node_imports_nothing_heavy() -> None:
     script = (
-        "import sys; from nodeagent.basedrole import host; from coordinator.host import catalogue; from nodeagent.roles import process, greeter\n"
+        "import sys; from nodeagent.basedrole import host; from coordinator.host import catalogue; from "
+        "nodeagent.roles import process, greeter\n"
         "print(sorted({'pydantic', 'yaml', 'aiohttp', 'pysyncobj'} & set(sys.modules)))"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)

@@ -1,4 +1,6 @@
-"""Programs of a node from their start to their end: hooks, probes, reloads that are seen, users, limits, and being done."""
+"""Programs of a node from their start to their end: hooks, probes, reloads that are seen, users, limits, and being
+done.
+"""
 
 import os
 import pathlib
@@ -237,7 +239,10 @@ async def test_a_program_runs_as_its_user_with_its_limits_and_may_write_its_own_
     for parent in (tmp_path, *tmp_path.parents):
         if parent.name.startswith(("pytest-", "popen-", "test_")):
             parent.chmod(0o755)
-    script = 'umask; id -un; id -gn; ulimit -n; nice; ionice; touch mine "$HOME/too"; cat "$0"; stat -c "%a %U" "$0"; exec sleep 1000'
+    script = (
+        'umask; id -un; id -gn; ulimit -n; nice; ionice; touch mine "$HOME/too"; cat "$0"; stat -c "%a '
+        '%U" "$0"; exec sleep 1000'
+    )
     files = {"a.conf": {"text": "{{site}} {site}\n", "mode": "0640", "placeholders": False}}
     more = {
         "user": "nobody",
@@ -248,9 +253,7 @@ async def test_a_program_runs_as_its_user_with_its_limits_and_may_write_its_own_
         "files": files,
     }
     async with nodes.Node(tmp_path).life() as node:
-        node.take(
-            ("web1", "process", {"command": ["sh", "-c", script, "{files}/a.conf"], "ready": QUICK, **more})
-        )
+        node.take(("web1", "process", {"command": ["sh", "-c", script, "{files}/a.conf"], "ready": QUICK, **more}))
         await node.reaches("ready")
         await conditions.eventually(lambda: "nobody\n" in node.output("web1")[20:])
         reported = node.output("web1").splitlines()
@@ -445,7 +448,10 @@ async def test_a_file_may_be_the_program_and_its_memory_is_bounded(
 ) -> None:
     """Where no control group can bound it, each of its processes is; what nothing can bound is refused."""
     monkeypatch.setattr(control_group, "root", lambda: None)
-    script = "#!/usr/bin/env python3\nimport time\ntry:\n  bytearray(200 << 20)\nexcept MemoryError:\n  print('bounded', flush=True)\ntime.sleep(1000)\n"
+    script = (
+        "#!/usr/bin/env python3\nimport time\ntry:\n  bytearray(200 << 20)\nexcept MemoryError:\n  print('bounded', "
+        "flush=True)\ntime.sleep(1000)\n"
+    )
     files = {"run": {"text": script, "mode": "0700"}}
     params = {"command": ["{files}/run"], "files": files, "ready": QUICK}
     async with nodes.Node(tmp_path).life() as node:
@@ -510,9 +516,7 @@ async def test_the_scope_of_a_stop_decides_whether_a_child_finishes_its_job(
         await conditions.eventually(lambda: "job begins" in node.output("web1"))
         await node.reaches("ready")
         node.take()
-        await conditions.eventually(
-            lambda: any(one.code == "draining" for ack in node.acks for one in ack.roles)
-        )
+        await conditions.eventually(lambda: any(one.code == "draining" for ack in node.acks for one in ack.roles))
         if scope == "main":
             await conditions.eventually(lambda: "asked to stop" in node.output("web1"))
             (node.state_of("web1") / "gate").touch()

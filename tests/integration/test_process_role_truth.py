@@ -100,9 +100,7 @@ def fastcgi_ping(port):
         socket.create_connection(("127.0.0.1", port), 10) as connection,
         connection.makefile("rb") as response,
     ):
-        connection.sendall(
-            b"".join(struct.pack(">BBHH2x", 1, kind, 1, len(body)) + body for kind, body in records)
-        )
+        connection.sendall(b"".join(struct.pack(">BBHH2x", 1, kind, 1, len(body)) + body for kind, body in records))
         return response.read()
 
 
@@ -236,9 +234,7 @@ async def test_roles_of_one_worker_process_stop_in_the_reverse_of_their_start_or
         )
 
     (tmp_path / "nodes" / "a").mkdir(parents=True)
-    ready_marks.ReadyMarkWriter(tmp_path / "nodes" / "a").publish(
-        ["db"], ready_marks.Progress(names.Version(1, 1))
-    )
+    ready_marks.ReadyMarkWriter(tmp_path / "nodes" / "a").publish(["db"], ready_marks.Progress(names.Version(1, 1)))
     async with nodes.Node(tmp_path).life() as node:
         node.take(program("db", 0), program("shop", 0.3, start_after=["db"]))
         await node.reaches("ready")
@@ -281,7 +277,7 @@ for more in ({"nice": -5}, {"limits": process_params.Limits(open_files=65536)}, 
     except role.RoleRefusedError as refusal:
         print(refusal.code, refusal.detail)
 print("lowered", resource_limits.open_files(process_params.Limits(open_files=65536), may_lower=True))
-"""
+"""  # noqa: E501 verbatim text
 
 
 def test_a_limit_that_the_server_may_not_set_is_rejected_with_both_numbers():

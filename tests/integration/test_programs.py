@@ -100,9 +100,7 @@ class Servers:
         identity = self.world.root / "c2.identity"
         self.run("server", "enroll", "c2", "-o", str(identity))
         self.world.start("c2", identity)
-        self.run(
-            "apply", str(self.document({})), "--yes", "--wait", "all"
-        )  # later ones wait for linked servers only
+        self.run("apply", str(self.document({})), "--yes", "--wait", "all")  # later ones wait for linked servers only
 
     def run(self, *words: str) -> cluster.Ran:
         ran = self.world.run(*words)
@@ -154,9 +152,7 @@ class Visitors:
 
     def see(self, word: str) -> None:
         """Return once one of them has seen this page."""
-        two_site_cluster.until(
-            lambda: word in self.seen, lambda: f"{word} is seen: {self.seen} {self.failed[:3]}"
-        )
+        two_site_cluster.until(lambda: word in self.seen, lambda: f"{word} is seen: {self.seen} {self.failed[:3]}")
 
     def _run(self) -> None:
         while not self._over.is_set():
@@ -267,13 +263,9 @@ def test_a_tree_that_forks_ignores_signals_and_goes_into_the_background_ends(ser
     unruly = {"command": ["sh", "{files}/unruly.sh"], "files": {"unruly.sh": UNRULY}, "stop": stop}
     servers.applied(c2={"unruly": {"type": "process", "params": unruly}})
     pids = servers.world.directory("c2") / "state" / "unruly" / "pids"
-    two_site_cluster.until(
-        lambda: pids.exists() and len(pids.read_text().split()) == 4, "all four have begun"
-    )
+    two_site_cluster.until(lambda: pids.exists() and len(pids.read_text().split()) == 4, "all four have begun")
     servers.applied()
-    left = [
-        one for pid in pids.read_text(encoding="utf-8").split() if (one := procfs.stat(int(pid))) is not None
-    ]
+    left = [one for pid in pids.read_text(encoding="utf-8").split() if (one := procfs.stat(int(pid))) is not None]
     assert [one for one in left if one.is_running] == []
 
 

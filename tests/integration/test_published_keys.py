@@ -38,10 +38,7 @@ HEAD_OFFICE, NORTH = "127.0.63.11", "127.0.64."
 BRANCH = ["north-a", "north-b", "north-c"]
 PLACES = {
     "c1": addresses.ServerAddress("c1", "central", HEAD_OFFICE),
-    **{
-        name: addresses.ServerAddress(name, "north", f"{NORTH}{11 + number}")
-        for number, name in enumerate(BRANCH)
-    },
+    **{name: addresses.ServerAddress(name, "north", f"{NORTH}{11 + number}") for number, name in enumerate(BRANCH)},
 }
 CUT = f"""
 table ip published_keys {{
@@ -91,9 +88,7 @@ class System:
         return ["etcdctl", f"--endpoints=https://{NORTH}11:2479", *tls, *words]
 
     def context_of(self, account):
-        (context,) = yaml.safe_load((self.world.root / account / "contexts.yaml").read_text())[
-            "contexts"
-        ].values()
+        (context,) = yaml.safe_load((self.world.root / account / "contexts.yaml").read_text())["contexts"].values()
         return context
 
 
@@ -140,9 +135,7 @@ def system(request):
         system.run("server", "init", *words, *store, "--dir", str(world.directory("c1")))
         world.start("c1")
         system.client = client = tiercast.Client(retry=60)
-        client.txn(
-            success=[tiercast.Put(key, "old") for key in ("flags/x", "sites/north/tax", "sites/south/tax")]
-        )
+        client.txn(success=[tiercast.Put(key, "old") for key in ("flags/x", "sites/north/tax", "sites/south/tax")])
         for name in BRANCH:
             system.run("server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
             world.start(name, world.root / f"{name}.identity")
@@ -183,9 +176,7 @@ def test_put_with_wait_returns_once_every_server_has_the_value(system):
 
 def test_a_role_with_its_own_user_reads_only_the_prefixes_that_it_lists(system):
     path = system.world.directory("north-b") / "state" / "north-reader" / "responses"
-    two_site_cluster.until(
-        lambda: path.exists() and path.read_text().count("\n") == 3, "the role has its responses"
-    )
+    two_site_cluster.until(lambda: path.exists() and path.read_text().count("\n") == 3, "the role has its responses")
     view, unlisted, keys = map(json.loads, path.read_text().splitlines())
     assert (view["code"], unlisted["code"]) == ("not_allowed", "not_allowed")
     assert [event["item"]["key"] for event in keys["events"]] == ["/kv/flags/x"]
@@ -210,12 +201,8 @@ def test_the_relay_enforces_the_scopes_and_the_revocation_of_a_listed_token(syst
     assert "permission denied" in get("sites/north/tax").stderr
     login = f"--user=narrow:{system.context_of('narrow')['token']}"
     assert "permission denied" in get("sites/north/tax", login, account="app").stderr
-    system.run(
-        "admin", "token", "revoke", system.run("admin", "token", "list", "narrow", "-o", "name").strip()
-    )
-    two_site_cluster.until(
-        lambda: "permission denied" in get("flags/x").stderr, "the relay knows of the revocation"
-    )
+    system.run("admin", "token", "revoke", system.run("admin", "token", "list", "narrow", "-o", "name").strip())
+    two_site_cluster.until(lambda: "permission denied" in get("flags/x").stderr, "the relay knows of the revocation")
     assert get("sites/north/tax", account="app").returncode == 0
 
 
@@ -356,9 +343,7 @@ def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
 
     async def main():
         await asyncio.gather(work(), work(), work())
-        async with contextlib.aclosing(
-            aio.Local(system.world.directory("north-b")).watch("flags/turn")
-        ) as watch:
+        async with contextlib.aclosing(aio.Local(system.world.directory("north-b")).watch("flags/turn")) as watch:
             async for changes in watch:
                 if [event.item.text for event in changes.events] == [str(order[-1])]:
                     return
@@ -396,9 +381,7 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
         client.delete("flags/y")
         delivery = json.loads(system.run("kv", "put", "flags/x", "off", "--wait", "-o", "json"))["delivery"]
         assert (delivery["confirmed"], delivery["offline"]) == (1, BRANCH)
-        two_site_cluster.until(
-            lambda: system.value("north-b", "flags/x") == "on", "the stored copy is served"
-        )
+        two_site_cluster.until(lambda: system.value("north-b", "flags/x") == "on", "the stored copy is served")
         rebooted = next(watch)
         assert (rebooted.reset, rebooted.revision, rebooted.events) == (True, before.revision, before.events)
         assert rebooted.age_s > before.age_s

@@ -239,9 +239,7 @@ async def test_take_removes_an_entry_only_after_its_handler_has_finished(server,
 
 @pytest.mark.parametrize("keep_going", [False, True])
 @pytest.mark.parametrize("returns_future", [False, True])
-async def test_a_stop_iteration_of_a_handler_reaches_the_caller_and_keeps_the_entry(
-    server, returns_future, keep_going
-):
+async def test_a_stop_iteration_of_a_handler_reaches_the_caller_and_keeps_the_entry(server, returns_future, keep_going):
     stop = StopIteration("no receipts")
 
     def handler(_entry):
@@ -325,9 +323,7 @@ async def test_a_cancelled_call_leaves_no_request_lease_or_thread(server, name, 
         await conditions.eventually(lambda: server.waiting)
         await cancel(task)
         assert not server.leases
-    await conditions.eventually(
-        lambda: not (server.waiting or server.leases) and set(client_threads()) <= set(threads)
-    )
+    await conditions.eventually(lambda: not (server.waiting or server.leases) and set(client_threads()) <= set(threads))
 
 
 async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatch):
@@ -352,9 +348,7 @@ async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatc
 
 @pytest.mark.parametrize("own_file", ["coordinator.py", "coordinator/errors.py"])
 @pytest.mark.parametrize("imports", ["tiercast, {}", "{}, tiercast"])
-async def test_the_client_works_in_a_program_with_its_own_coordinator_module(
-    server, tmp_path, own_file, imports
-):
+async def test_the_client_works_in_a_program_with_its_own_coordinator_module(server, tmp_path, own_file, imports):
     (tmp_path / own_file).parent.mkdir(exist_ok=True)
     (tmp_path / own_file).write_text("OWN = True\n")
     if "/" in own_file:
@@ -365,7 +359,5 @@ async def test_the_client_works_in_a_program_with_its_own_coordinator_module(
         f"item = asyncio.run(aio.Client(tiercast.Client(**{server.settings})).get('a'))\n"
         f"print({own}.OWN, isinstance(item, tiercast.Item), item.text)"
     )
-    done = await anyio.run_process(
-        [sys.executable, tmp_path / "app.py"], stderr=subprocess.STDOUT, check=False
-    )
+    done = await anyio.run_process([sys.executable, tmp_path / "app.py"], stderr=subprocess.STDOUT, check=False)
     assert done.stdout.decode() == "True True 1\n"

@@ -39,9 +39,7 @@ def imports(nodes):
                 top = alias.name.partition(".")[0]
                 imported[alias.asname or top] = alias.name if alias.asname else top
         elif isinstance(node, ast.ImportFrom) and not node.level:
-            imported.update(
-                {alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names}
-            )
+            imported.update({alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names})
     return imported, names | set(imported.values())
 
 
@@ -107,6 +105,4 @@ def test_the_python_of_a_release_has_every_standard_name_that_the_product_uses()
     }
     missing = missing_in(installation.release_python(), {name for _, name in used})
     # `compression` is in the standard library from Python 3.14 on, and a release carries its backport.
-    assert {
-        (file, name) for file, name in used if name in missing and not name.startswith("compression")
-    } == REPLACED
+    assert {(file, name) for file, name in used if name in missing and not name.startswith("compression")} == REPLACED

@@ -59,7 +59,10 @@ sites:
     structure: {{b2-a: [shop, sink]}}
 """
 DATA = random.Random(0).randbytes(3_000_000)
-DOWNLOAD = "import hashlib, sys, http.client as h; c = h.HTTPConnection(sys.argv[1]); c.request('GET', '/import/data'); print(hashlib.sha256(c.getresponse().read()).hexdigest())"
+DOWNLOAD = (
+    "import hashlib, sys, http.client as h; c = h.HTTPConnection(sys.argv[1]); c.request('GET', '/import/data'); "
+    "print(hashlib.sha256(c.getresponse().read()).hexdigest())"
+)
 
 
 def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):

@@ -1,4 +1,6 @@
-"""The role types of docs/how-to/role-type.md, installed into an environment of their own as the page says, on a server that runs them."""
+"""The role types of docs/how-to/role-type.md, installed into an environment of their own as the page says, on a server
+that runs them.
+"""
 
 import pathlib
 import re

@@ -88,9 +88,7 @@ def refusal_of(action, params):
         (EVERYTHING, {"no_new_privileges": "1", "sees_host_tmp": "no", "writes_outside": "no"}),
     ],
 )
-def test_each_setting_applies_to_the_command_its_hooks_and_its_probes(
-    folders, outside, settings, effect, user
-):
+def test_each_setting_applies_to_the_command_its_hooks_and_its_probes(folders, outside, settings, effect, user):
     root, hidden = folders("/tmp"), {"HOST_FILE": folders("/tmp"), "HOST_VAR_FILE": folders("/var/tmp")}
     params = {step: ["sh", "-c", OBSERVE, step] for step in STEPS}
     params["command"][2] += "exec sleep 600"
@@ -172,7 +170,7 @@ def test_a_program_reaches_what_tiercast_gives_it(folders, parent, link_parent):
         grep given page {{files}}/conf {{secret:db}} {root}/releases/app $TIERCAST_SOCKET -c | grep -c :1 > {{state}}/count
         touch {data}/row /dev/shm/{data.name}; rm /dev/shm/{data.name}; echo logged > /dev/stderr
         for path in page {root}/releases/app {root}/identity; do if touch $path; then exit 1; fi; done
-    """
+    """  # noqa: E501 verbatim text
     with testing.Node(process_type.TYPE, root, second_schema=True) as node:
         given = {"files": {"conf": "given"}, "secrets": {"db": node.secret(b"given")}}
         node.start(service(script, user="root", directory=str(directory), data_directory=str(data), **given))
@@ -292,13 +290,9 @@ def test_submounts_are_read_only_and_no_mount_reaches_the_machine(root, outside)
     disk, own = root / "state/role1/disk", root / "state/role1/own"
     for path in (disk, own):
         path.mkdir(parents=True)
-    mounts = (
-        f'mount -t tmpfs none {outside} && mount -t tmpfs none {disk} && mount --make-rshared / && exec "$@"'
-    )
+    mounts = f'mount -t tmpfs none {outside} && mount -t tmpfs none {disk} && mount --make-rshared / && exec "$@"'
     wrapper = ["unshare", "--mount", "sh", "-c", mounts, "sh"]
-    script = (
-        f"if touch {outside}/file; then exit 1; fi; mountpoint disk; touch disk/row; mount -t tmpfs none own"
-    )
+    script = f"if touch {outside}/file; then exit 1; fi; mountpoint disk; touch disk/row; mount -t tmpfs none own"
     result, during = run_server(wrapper, root, service(script, user="root"))
     before = subprocess.check_output([*wrapper, "cat", "/proc/self/mountinfo"], text=True)
     assert result == "healthy"

@@ -113,9 +113,7 @@ def client(world, token=None):
 
 
 def post(world, path, **body):
-    return json.loads(
-        client(world).call(api_client.post(path, json.dumps(body).encode(), os.urandom(8).hex())).body
-    )
+    return json.loads(client(world).call(api_client.post(path, json.dumps(body).encode(), os.urandom(8).hex())).body)
 
 
 def put(world, number):
@@ -133,12 +131,7 @@ def password(number):
 
 def accepts(server, number):
     words = [BINARIES / "psql", "-h", PLACES[server].address, "-U", "postgres", "-wc", "SELECT 1"]
-    return (
-        subprocess.run(
-            words, env={"PGPASSWORD": password(number)}, capture_output=True, check=False
-        ).returncode
-        == 0
-    )
+    return subprocess.run(words, env={"PGPASSWORD": password(number)}, capture_output=True, check=False).returncode == 0
 
 
 def logs_of(world, server):
@@ -286,9 +279,7 @@ def test_the_value_is_in_no_file_response_or_argument_and_a_planted_one_is_found
     run(world, "store", "snapshot", "--dir", str(world.directory("c1")), "-o", "store.snapshot")
     roles = ("viewer", "operator", "administrator")
     post(world, f"{routes.ADMIN}/people", name="audit", role="administrator")
-    tokens = [
-        post(world, f"{routes.ADMIN}/access/tokens", name="audit", role=role)["token"] for role in roles
-    ]
+    tokens = [post(world, f"{routes.ADMIN}/access/tokens", name="audit", role=role)["token"] for role in roles]
     assert "connecting with [secret]" in (world.directory("n2") / "logs" / "client.log").read_text()
     assert all(client(world).call(ask).body for ask in comparisons())
     assert leaks(world, tokens) == []
@@ -304,16 +295,8 @@ def test_a_role_that_moves_takes_its_secret_along_and_the_old_server_deletes_it(
         "  pgn: {like: pg}\n", ""
     )
     assert apply(world, moved).code == 0
-    file = (
-        memory_directory.ensure_secrets_directory(world.directory("n1"))
-        / "client"
-        / "files"
-        / "current"
-        / "db"
-    )
+    file = memory_directory.ensure_secrets_directory(world.directory("n1")) / "client" / "files" / "current" / "db"
     assert (file.read_text(), file.owner(), file.stat().st_mode & 0o777) == (password(4), "nobody", 0o400)
-    two_site_cluster.until(
-        lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy"
-    )
+    two_site_cluster.until(lambda: not any((world.directory("n2") / "secrets").iterdir()), "the old server has no copy")
     assert not memory_directory.roles(world.directory("n2"))
     assert "tiercast secret put db/shop" in run(world, "server", "expel", "n2", "--yes").stderr

@@ -63,9 +63,7 @@ class Server:
 
     def start(self, **environment: str) -> None:
         given = {**os.environ, **environment}
-        self.process = subprocess.Popen(
-            self.command(), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=given
-        )
+        self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=given)
 
     def command(self) -> list[str]:
         code = "import signal; from coordinator import limits; "
@@ -139,9 +137,7 @@ def test_sockets_that_a_cleaner_removed_come_back_and_commands_wait_for_them(ser
     before = server.pids()
     view = server.layout.socket(view_socket.SOCKET)
     until(lambda: pathlib.Path(view).exists(), "programs may look")
-    gone = server.layout.run.rename(
-        server.layout.root / "gone"
-    )  # at once, or a socket may come back meanwhile
+    gone = server.layout.run.rename(server.layout.root / "gone")  # at once, or a socket may come back meanwhile
     shutil.rmtree(gone)
     assert server.pids() == before
     with socket.socket(socket.AF_UNIX) as watcher:

@@ -27,7 +27,10 @@ PLACES = {
     "c1": addresses.ServerAddress("c1", "central", HEAD_OFFICE),
     **{f"b001-{name}": addresses.ServerAddress(f"b001-{name}", "b001", BRANCH[name]) for name in BRANCH},
 }
-SHOP = "import socket, sys\nlistener = socket.create_server((sys.argv[1], int(sys.argv[2])))\nwhile True: listener.accept()"
+SHOP = (
+    "import socket, sys\nlistener = socket.create_server((sys.argv[1], int(sys.argv[2])))\nwhile True: "
+    "listener.accept()"
+)
 
 
 def document():

@@ -218,17 +218,11 @@ async def test_only_the_client_that_started_a_login_can_finish_it_and_only_in_ti
     changed = msgspec.structs.replace
     await system.rejects(changed(mine, query=theirs.query), "another login")
     state, code = (identity_provider.parameters(f"?{one.query}") for one in (mine, theirs))
-    await system.rejects(
-        changed(mine, query=f"state={state['state']}&code={code['code']}"), "authorization code"
-    )
-    await system.rejects(
-        changed(mine, query=f"{mine.query}&iss=https://login.example.net"), "another identity"
-    )
+    await system.rejects(changed(mine, query=f"state={state['state']}&code={code['code']}"), "authorization code")
+    await system.rejects(changed(mine, query=f"{mine.query}&iss=https://login.example.net"), "another identity")
     for ticket in ("", "é", mine.ticket[::-1]):
         await system.rejects(changed(mine, ticket=ticket), "unknown")
-    assert (await system.ask(Verb.SSO_START, sso.Start("https://other.example.com"), token=""))[
-        0
-    ] == "refused"
+    assert (await system.ask(Verb.SSO_START, sso.Start("https://other.example.com"), token=""))[0] == "refused"
     await system.rejects(changed(mine, query=f"state={state['state']}&error=access_denied"), "access_denied")
     system.world.clock.ahead += limits.SSO_LOGIN_S
     await system.rejects(mine, "minutes ago")
@@ -290,9 +284,7 @@ async def test_site_limits_and_scopes_apply_and_follow_the_mapping(system):
     assert await visible_sites() == {"north", "central"}
     assert (await system.ask(Verb.HISTORY, token=token))[0] == "not_allowed"
     released = await system.world.store.scan(accounts.TOKENS)
-    assert not any(b"sso:" in item.value for item in released.items), (
-        "released coordinators ignore site limits"
-    )
+    assert not any(b"sso:" in item.value for item in released.items), "released coordinators ignore site limits"
     await system.ok(Verb.SSO_UNMAP, sso.UnmapGroup("central"))
     assert await visible_sites() == {"north"}
     await system.ok(Verb.SSO_MAP, sso.MapGroup(group="north", role="viewer", scopes=("kv:/kv/app/:r",)))
@@ -408,9 +400,7 @@ async def test_a_limited_token_gains_neither_a_role_nor_a_secret_through_the_set
     mapping = sso.MapGroup(group="everyone", role="viewer")
     assert (await system.ask(Verb.SSO_MAP, mapping, token=token))[0] == "not_allowed"
     token = await system.world.new_token(system.mic, "eve", scopes=("people:administrator",))
-    assert (await system.ask(Verb.SSO_CONFIGURE, sso.Configure(client_id="x"), token=token))[
-        0
-    ] == "not_allowed"
+    assert (await system.ask(Verb.SSO_CONFIGURE, sso.Configure(client_id="x"), token=token))[0] == "not_allowed"
 
 
 async def test_local_accounts_and_sessions_work_while_the_provider_is_down_or_hangs(system, monkeypatch):

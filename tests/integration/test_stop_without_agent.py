@@ -48,9 +48,7 @@ def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, m
     server, copy = (test_servershell.Server(tmp_path / name) for name in ("c1", "copy"))
 
     def processes(one):
-        return {
-            process for folder in one.layout.nodes.iterdir() for process in orphans.find_processes(folder)
-        }
+        return {process for folder in one.layout.nodes.iterdir() for process in orphans.find_processes(folder)}
 
     server.start()
     try:

@@ -30,9 +30,7 @@ async def test_puts_are_counted_with_their_syncs(tmp_path: pathlib.Path) -> None
     assert row.p50_ms <= row.p99_ms
 
 
-async def test_a_pause_is_measured_in_every_snapshot(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_pause_is_measured_in_every_snapshot(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(weight, "KEYS", 1024)
     found = await weight.pause(tmp_path)
     assert found.size_mib == 1

@@ -14,9 +14,7 @@ STEP = 12
 
 
 @pytest.mark.parametrize("what", ["members", "join"])
-def test_a_killed_handover_is_atomic_and_can_be_repeated(
-    tmp_path: pathlib.Path, what: str, seed: int
-) -> None:
+def test_a_killed_handover_is_atomic_and_can_be_repeated(tmp_path: pathlib.Path, what: str, seed: int) -> None:
     words = [str(tmp_path), what, str(1 + seed % STEP), str(STEP)]
     argv = [sys.executable, "-m", "tests.support.store_crash", *words]
     ran = subprocess.run(argv, capture_output=True, text=True, timeout=280, check=False)

@@ -104,9 +104,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
     async def fill_it() -> None:
         async with await store_writer.opened(made, create=True) as store:
             for number in range(LAST):
-                txn = commands.Txn(
-                    success=(commands.put(store_writer.key(number), store_writer.value(number)),)
-                )
+                txn = commands.Txn(success=(commands.put(store_writer.key(number), store_writer.value(number)),))
                 await store.commit(txn)
                 if number == LAST // 2:
                     await store.take_snapshot()
@@ -154,9 +152,7 @@ def test_damage_to_any_file_of_a_member_is_rejected_or_harmless(
             # Only the last entry followed the last sync, so a process killed at that point may not have acknowledged
             # it.
             assert image in (whole_image, whole_image - {b"/last"}), f"byte {at} of {name}"
-            assert name == files_of(directory)[1], (
-                "only the newest file of the journal has an end that may be torn"
-            )
+            assert name == files_of(directory)[1], "only the newest file of the journal has an end that may be torn"
         shutil.rmtree(damaged)
     assert refused or name == files_of(directory)[1]
 

@@ -317,9 +317,7 @@ async def test_unauthenticated_peers_and_impostors_are_disconnected_and_the_grou
     await group.put(leader, "/still-here")
 
 
-async def test_silent_client_is_disconnected(
-    group: store_group.Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_silent_client_is_disconnected(group: store_group.Group, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HELLO_S", 0.3)
     _server, peer = store_group.contexts(group.authority, "m1")
     with contextlib.suppress(OSError):  # on a slow machine, this can happen during the handshake

@@ -25,9 +25,7 @@ PLACES = {
     name: addresses.ServerAddress(name, "central", f"127.0.61.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
-LATE = {
-    name: addresses.ServerAddress(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)
-}
+LATE = {name: addresses.ServerAddress(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)}
 """This server is invited while c1 has the only coordinator, and started when there are three."""
 MEANINGS = {f"10.1.0.1{at.address[-1]}": at.address for at in PLACES.values()}
 ETCD_PORT = 2379
@@ -59,7 +57,7 @@ roles:
 structure:
   central:
 {structure}
-"""
+"""  # noqa: E501 verbatim text
 
 
 def document(word: str, mics: tuple[str, ...], gate: pathlib.Path) -> str:
@@ -70,8 +68,7 @@ def document(word: str, mics: tuple[str, ...], gate: pathlib.Path) -> str:
         word=word,
         gate=gate,
         mics="\n".join(
-            f"  mic{name[1]}: {{type: mic, order: {name[1]}, params: {{etcd_port: {ETCD_PORT}}}}}"
-            for name in mics
+            f"  mic{name[1]}: {{type: mic, order: {name[1]}, params: {{etcd_port: {ETCD_PORT}}}}}" for name in mics
         ),
         structure="\n".join(f"    {name}: [{', '.join(roles)}]" for name, roles in rows.items()),
     )
@@ -142,9 +139,7 @@ class Trio:
         for name in PLACES:
             at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
-                answer = control_socket.send_request(
-                    at, control_socket.ControlRequest("status"), timeout_s=0.5
-                )
+                answer = control_socket.send_request(at, control_socket.ControlRequest("status"), timeout_s=0.5)
             except errors.TiercastError as problem:  # a frozen coordinator does not respond
                 found[name] = problem.message
                 continue
@@ -229,9 +224,7 @@ def test_every_coordinator_serves_etcd_clients(trio: Trio) -> None:
             *words,
         ]
         environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_USER": f"tool:{token}"}
-        ran = subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=60, check=False
-        )
+        ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
         return ran.stdout + ran.stderr
 
     for name, place in PLACES.items():

@@ -77,7 +77,9 @@ class Moving:
         return self.world.run("apply", f"{word}.yaml", "--yes", "--wait", "none", *more)
 
     def move(self, word: str, *mics: str) -> None:
-        """Apply a document with mic on these servers, and write all the time: nothing that was acknowledged may be lost."""
+        """Apply a document with mic on these servers, and write all the time: nothing that was acknowledged may be
+        lost.
+        """
         applied = self.apply(word, *mics)
         assert applied.code == 0, applied
         wanted = ["active", *["standby"] * (len(mics) - 1)]
@@ -100,9 +102,7 @@ class Moving:
         for name in PLACES:
             socket = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             with contextlib.suppress(errors.TiercastError):
-                answer = control_socket.send_request(
-                    socket, control_socket.ControlRequest("status"), timeout_s=1
-                )
+                answer = control_socket.send_request(socket, control_socket.ControlRequest("status"), timeout_s=1)
                 found[name] = "" if answer is None else answer.mic
         return found
 
@@ -182,9 +182,7 @@ def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(movi
     for left in moving.left(dies):
         shutil.rmtree(moving.world.directory(dies) / left, ignore_errors=True)
     others = sorted(PLACES.keys() - {dies})
-    clusters.until(
-        lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.coordinator_states()}"
-    )
+    clusters.until(lambda: moving.mics(*others) == ["active", "standby"], lambda: f"{moving.coordinator_states()}")
     moving.world.start(dies)
     clusters.until(
         lambda: moving.mics(*PLACES) == ["active", "standby", "standby"],

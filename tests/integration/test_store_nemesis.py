@@ -13,9 +13,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 TRIES = 5
 
 
-def life(
-    seed: int, members: int, *faults: str, network: bool = False, power: bool = False
-) -> store_faults.Life:
+def life(seed: int, members: int, *faults: str, network: bool = False, power: bool = False) -> store_faults.Life:
     return store_faults.Life(seed, members, 0.0, network, power, faults, pause_s=0.002)
 
 
@@ -36,9 +34,7 @@ async def test_kills_freezes_and_disk_errors_preserve_linearizability_and_lose_n
 
 @pytest.mark.root
 @pytest.mark.system
-async def test_five_members_lose_nothing_under_partitions_and_kills(
-    tmp_path: pathlib.Path, seed: int
-) -> None:
+async def test_five_members_lose_nothing_under_partitions_and_kills(tmp_path: pathlib.Path, seed: int) -> None:
     faults = ("part minority", "kill some")
     result = await lived(tmp_path, life(seed, 5, *faults, network=True))
     assert result.sound
@@ -46,17 +42,13 @@ async def test_five_members_lose_nothing_under_partitions_and_kills(
 
 
 @pytest.mark.root
-async def test_simultaneous_power_failure_of_all_members_loses_nothing(
-    tmp_path: pathlib.Path, seed: int
-) -> None:
+async def test_simultaneous_power_failure_of_all_members_loses_nothing(tmp_path: pathlib.Path, seed: int) -> None:
     result = await lived(tmp_path, life(seed, 3, "power cut", "power cut", power=True))
     assert result.sound
     assert result.acknowledged > 50
 
 
-async def test_the_judges_find_a_store_that_reads_without_asking_a_majority(
-    tmp_path: pathlib.Path, seed: int
-) -> None:
+async def test_the_judges_find_a_store_that_reads_without_asking_a_majority(tmp_path: pathlib.Path, seed: int) -> None:
     found: list[str] = []
     for number in range(TRIES):  # on a busy machine, one run may have too few reads for any to be stale
         base = tmp_path / f"{number}"

@@ -112,9 +112,7 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
 
     async def has_alarm() -> bool:
         status = await group.stores[await group.leader()].status()
-        return [one.note for one in status.members if one.member == name] == [
-            "reconnected with an outdated disk"
-        ]
+        return [one.note for one in status.members if one.member == name] == ["reconnected with an outdated disk"]
 
     await conditions.eventually(has_alarm)
 

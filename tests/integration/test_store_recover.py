@@ -65,9 +65,7 @@ class Pair:
         file = self.world.root / f"{word}.yaml"
         file.write_text(DOCUMENT.format(word=word), encoding="utf-8")
         self.run("apply", str(file), "--yes", "--wait", "none")
-        clusters.until(
-            lambda: clusters.mic_says(self.world, f": {READY}"), lambda: f"converged: {self.status()}"
-        )
+        clusters.until(lambda: clusters.mic_says(self.world, f": {READY}"), lambda: f"converged: {self.status()}")
 
     def status(self) -> str:
         return self.world.run("status").out

@@ -1,4 +1,6 @@
-"""A release is installed as the README says, survives reboots and power cuts, and upgrades 0.4.0, under real systemd."""
+"""A release is installed as the README says, survives reboots and power cuts, and upgrades 0.4.0, under
+real systemd.
+"""
 
 import json
 import pathlib
@@ -98,9 +100,7 @@ def test_the_head_office_needs_no_python3_and_keeps_its_revision_in_a_power_cut(
     head_office.run(
         "sed -i 's/user: nobody/user: nobody, limits: {memory: 512M}/' system.yaml; tiercast apply system.yaml --yes"
     )
-    assert re.search(
-        r"memory: +at most 512M for .*(cgroup|RLIMIT_DATA)", head_office.run("tiercast describe shop")
-    )
+    assert re.search(r"memory: +at most 512M for .*(cgroup|RLIMIT_DATA)", head_office.run("tiercast describe shop"))
     head_office.cut_power()
     head_office.boot(MACHINE_PYTHON)
     assert not head_office.succeeds("python3 -V")

@@ -24,9 +24,7 @@ async def test_an_evicted_leader_that_is_still_alive_can_neither_write_nor_respo
         (first, old_server), (second, new_server), _ = SERVERS.items()
         old_store, new_store = group.stores[first], group.stores[second]
         clock, random = mic_world.Clock(), mic_world.Random()
-        old = await leadership.Leadership.acquire(
-            old_store, leadership.LeadershipEnv(old_server, clock, random)
-        )
+        old = await leadership.Leadership.acquire(old_store, leadership.LeadershipEnv(old_server, clock, random))
         user_lease = await old_store.grant(3600.0)
         await old.commit((commands.put(KEY, b"old", lease=user_lease),))
         assert await leadership.other_leader_id(new_store, new_server) == old_server
@@ -36,9 +34,7 @@ async def test_an_evicted_leader_that_is_still_alive_can_neither_write_nor_respo
         monkeypatch.setattr(liveness.Liveness, "has_failed", lambda _self, member, _now: member == first)
         await takeover.wait_for_lease_change(new_store, 3600.0)
         assert await takeover.evict_failed_leader(new_store) == old_server
-        new = await leadership.Leadership.acquire(
-            new_store, leadership.LeadershipEnv(new_server, clock, random)
-        )
+        new = await leadership.Leadership.acquire(new_store, leadership.LeadershipEnv(new_server, clock, random))
         assert (await new_store.get(KEY)).value == b"old"
         await new.commit((commands.put(KEY, b"new", lease=user_lease),))
         new.check_term()

@@ -113,9 +113,7 @@ def test_a_trace_shows_each_tier_and_the_role_that_all_waited_for(cluster: clust
     assert steps[:2] == [("mic", "plan"), ("mic", "commit")]
     assert steps[-3:] == [("server", "link"), ("server", "store"), ("role", "start")]
     last = response["sites"][0]["slowest"]
-    assert f" {response['critical'][-1]['name']} " in cluster.run("describe", last).out, (
-        "a role of the slowest server"
-    )
+    assert f" {response['critical'][-1]['name']} " in cluster.run("describe", last).out, "a role of the slowest server"
     assert {site["site"]: site["ready"] for site in response["sites"]} == {"central": 2, "north": 2}
 
 
@@ -162,9 +160,7 @@ def test_a_server_waits_for_its_window_although_its_agent_is_killed(cluster: clu
     cluster.run("rollout", "resume", "--now")
     cluster.revision, cluster.word = number, "nightly"
     cluster.settled()
-    clusters.until(
-        lambda: cluster.run("rollout").out.startswith("done: "), lambda: cluster.run("rollout").out
-    )
+    clusters.until(lambda: cluster.run("rollout").out.startswith("done: "), lambda: cluster.run("rollout").out)
 
 
 @pytest.mark.system
@@ -184,9 +180,7 @@ def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(cluster: cl
 @pytest.mark.system
 def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Cluster) -> None:
     file = cluster.world.root / "canary.yaml"
-    file.write_text(
-        cluster.document("canary").replace("until test -e", "exit 3; until test -e"), encoding="utf-8"
-    )
+    file.write_text(cluster.document("canary").replace("until test -e", "exit 3; until test -e"), encoding="utf-8")
     untouched = cluster.holders()["restartsc2"]
     ran = cluster.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--auto-revert")
     assert (ran.code, "reverted automatically: n2 (north): failed" in ran.stderr) == (5, True), ran

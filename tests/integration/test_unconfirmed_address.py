@@ -39,8 +39,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
     network = store_network.Network(["c1", "n1"])
     hosts = network.hosts
     places = {
-        name: addresses.ServerAddress(name, site, hosts[name])
-        for name, site in (("c1", "central"), ("n1", "north"))
+        name: addresses.ServerAddress(name, site, hosts[name]) for name, site in (("c1", "central"), ("n1", "north"))
     }
     with network, cluster.World(places) as world:
         inside = network.inside()
@@ -58,9 +57,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
             return msgspec.json.decode(ran.out) if ran.code == 0 else {}
 
         def branch():
-            return next(
-                (site["sync"] for site in ask("status").get("sites", ()) if site["site"] == "north"), ""
-            )
+            return next((site["sync"] for site in ask("status").get("sites", ()) if site["site"] == "north"), "")
 
         def apply(address, *options):
             file = world.root / "system.yaml"
@@ -76,16 +73,10 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         apply(hosts["c1"], "--wait", "all")
         before = ask("status")["digest"]
 
-        apply(
-            NEW_ADDRESS, "--confirm", "35s", "--wait", "none"
-        )  # both steps take up to 25 s on a busy machine
-        two_site_cluster.until(
-            lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout")
-        )
+        apply(NEW_ADDRESS, "--confirm", "35s", "--wait", "none")  # both steps take up to 25 s on a busy machine
+        two_site_cluster.until(lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout"))
         two_site_cluster.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
-        two_site_cluster.until(
-            lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout")
-        )
+        two_site_cluster.until(lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout"))
         two_site_cluster.until(lambda: branch() == "converged", lambda: world.run("status"))
         assert ask("status")["digest"] == before
         assert "was not confirmed" in ask("rollout", "show")["reason"]

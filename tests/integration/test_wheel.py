@@ -1,4 +1,6 @@
-"""What `pip install` brings is all that a new user needs: the wheel in an environment of its own, outside of any checkout."""
+"""What `pip install` brings is all that a new user needs: the wheel in an environment of its own, outside of any
+checkout.
+"""
 
 import os
 import pathlib

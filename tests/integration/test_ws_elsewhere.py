@@ -1,4 +1,6 @@
-"""A web role on a server without the authority: its certificate comes from MIC, for what the document says and no more."""
+"""A web role on a server without the authority: its certificate comes from MIC, for what the document says
+and no more.
+"""
 
 import contextlib
 import ipaddress
@@ -65,9 +67,7 @@ class Elsewhere(mic_roles.SingleServer):
     def context(self, name: str, scopes: list[anyio.CancelScope]) -> role.Context:
         plain = super().context(name, scopes)
         view = role.View(names.Version(1, 2), model.digest(self.body), self.body)
-        return msgspec.structs.replace(
-            plain, clock=self.clock, site=names.SiteName(self.site), view=lambda: view
-        )
+        return msgspec.structs.replace(plain, clock=self.clock, site=names.SiteName(self.site), view=lambda: view)
 
 
 @contextlib.asynccontextmanager

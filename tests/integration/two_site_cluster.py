@@ -89,7 +89,7 @@ structure:
   north:
     n1: [icn1]
     n2: [greetn2, staysn2, restartsn2]
-"""
+"""  # noqa: E501 verbatim text
 
 Endpoint = observe.Endpoint
 
@@ -125,9 +125,7 @@ class Cluster:
     def begin(self) -> None:
         """From nothing to the first word."""
         words = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
-        self.run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(self.world.directory("c1"))
-        )
+        self.run("server", "init", *words, "--master-domain", "acme", "--dir", str(self.world.directory("c1")))
         self.world.start("c1")
         until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("c2", "n1", "n2"):
@@ -138,9 +136,7 @@ class Cluster:
         self.settled()
         until(
             lambda: self.holders().keys() == EVERYBODY.keys(),
-            lambda: (
-                f"every port is taken, those of ServerShells after their first revision: {self.holders()}"
-            ),
+            lambda: f"every port is taken, those of ServerShells after their first revision: {self.holders()}",
         )
 
     def run(self, *words: str) -> cluster.Ran:

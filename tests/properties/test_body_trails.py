@@ -14,9 +14,7 @@ STEP = 8
 
 
 @given(st.binary(max_size=80), st.binary(max_size=80), st.integers(0, 80))
-def test_the_digest_is_that_of_all_of_it_however_much_is_like_the_base(
-    base: bytes, rest: bytes, shared: int
-) -> None:
+def test_the_digest_is_that_of_all_of_it_however_much_is_like_the_base(base: bytes, rest: bytes, shared: int) -> None:
     body = base[:shared] + rest
     known, trail = prefix_digest.hash_incrementally(base, step=STEP)
     digest, its_own = prefix_digest.hash_incrementally(body, base, trail, step=STEP)

@@ -34,14 +34,10 @@ def test_a_change_wakes_exactly_the_watches_that_match(seed: int, size: int, is_
     for closed in watchers[60:] * 2:
         hub.close(closed)
     keys = sorted(keys) if is_sorted else keys
-    state, applied = mvcc.apply(
-        mvcc.State(), commands.Txn(success=tuple(commands.put(key, b"") for key in keys))
-    )
+    state, applied = mvcc.apply(mvcc.State(), commands.Txn(success=tuple(commands.put(key, b"") for key in keys)))
     expected = {
         watcher: [
-            key
-            for key in keys
-            if key == watcher.prefix or (key.startswith(watcher.prefix) and not watcher.exact)
+            key for key in keys if key == watcher.prefix or (key.startswith(watcher.prefix) and not watcher.exact)
         ]
         for watcher in watchers[:60]
     }

@@ -18,8 +18,7 @@ from tests.support import builders
 
 SCALARS = st.none() | st.booleans() | st.integers(-5, 99_999) | st.floats(-9, 9) | st.text(max_size=6)
 JSON = st.recursive(
-    SCALARS
-    | st.sampled_from(["c1", "n1", "web1", "icn1", "north", "acme", "mic", "ic", "process", "10.2.0.9"]),
+    SCALARS | st.sampled_from(["c1", "n1", "web1", "icn1", "north", "acme", "mic", "ic", "process", "10.2.0.9"]),
     lambda below: st.lists(below, max_size=3) | st.dictionaries(st.text(max_size=5), below, max_size=3),
     max_leaves=6,
 )
@@ -109,17 +108,13 @@ def test_order_of_keys_never_matters(document: model.Document, rng: random.Rando
     assert model.canonical(turned) == model.canonical(document)
     assert model.decode(model.canonical(document)) == document
     assert model.decode_by_parts(model.canonical(document)) == document
-    assert validation.validate(turned, builders.CATALOGUE) == validation.validate(
-        document, builders.CATALOGUE
-    )
+    assert validation.validate(turned, builders.CATALOGUE) == validation.validate(document, builders.CATALOGUE)
 
 
 def running_nodes(document: model.Document) -> set[tuple[str, str]]:
     expanded = expansion.expand(document)
     return {
-        (server, node.name)
-        for server in topology.site_by_server(document)
-        for node in topology.nodes(expanded, server)
+        (server, node.name) for server in topology.site_by_server(document) for node in topology.nodes(expanded, server)
     }
 
 

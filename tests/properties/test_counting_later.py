@@ -36,7 +36,8 @@ STEPS = st.one_of(
         "level": st.sampled_from(LEVELS), "outcome": st.sampled_from((OUTCOMES.OK, *OUTCOMES)),
         "linked": st.booleans(), "full": st.booleans(),
     }),
-    st.fixed_dictionaries({"act": st.sampled_from(("gone", "beat")), "who": st.sampled_from(SHELLS), "ic": st.booleans()}),
+    st.fixed_dictionaries({"act": st.sampled_from(("gone", "beat")), "who": st.sampled_from(SHELLS),
+    "ic": st.booleans()}),
     st.fixed_dictionaries({"act": st.sampled_from(("tick", "read", "drain"))}),
 )  # fmt: skip
 HISTORY = st.lists(st.tuples(st.sampled_from((0.0, 0.0, 0.1, 0.1, 1.1, 6.0, 16.0)), STEPS), max_size=40)
@@ -117,9 +118,7 @@ class History:
             for name in sorted(step["asked"] | step["leaving"])
         }
         in_maintenance = frozenset(map(cluster.sid, step["excused"]))
-        self.served = master.ServedState(
-            content, documents()[step["other"]], target.rollout, request, in_maintenance
-        )
+        self.served = master.ServedState(content, documents()[step["other"]], target.rollout, request, in_maintenance)
         return self.served
 
     @staticmethod
@@ -150,9 +149,7 @@ class History:
                 link = self.links.pop((who, step["ic"]), None)
                 return () if link is None else (events.Disconnected(link, "over"),)
             case "beat":
-                return self._frame_inputs(
-                    who, messages.Heartbeat(b"", objects.SerialNumbers(), 0), ic=step["ic"]
-                )
+                return self._frame_inputs(who, messages.Heartbeat(b"", objects.SerialNumbers(), 0), ic=step["ic"])
             case _:
                 return (events.Tick(),)
 
@@ -166,9 +163,7 @@ class History:
     def _come(self, who: str, hello: messages.Hello, *, ic: bool) -> tuple[events.Input, ...]:
         self.link += 1
         link = self.links[who, ic] = names.LinkId(self.link)
-        return events.ChildConnected(link, cluster.sid(who), cluster.proof(who)), events.FrameReceived(
-            link, hello
-        )
+        return events.ChildConnected(link, cluster.sid(who), cluster.proof(who)), events.FrameReceived(link, hello)
 
     def _frame_inputs(self, who: str, frame: messages.AnyFrame, *, ic: bool) -> tuple[events.Input, ...]:
         link = self.links.get((who, ic))
@@ -186,9 +181,7 @@ def test_deferred_counting_gives_the_same_state_as_counting_before_the_offers(
 ) -> None:
     history, now = History(), 1.0
     first = Eager, master.Master
-    eager, later = (
-        kind(cluster.CLUSTER, cluster.sid("c1"), made().served(), made().body_cache()) for kind in first
-    )
+    eager, later = (kind(cluster.CLUSTER, cluster.sid("c1"), made().served(), made().body_cache()) for kind in first)
     begin = [(0.0, {"act": "ic", "who": who}) for who in ICS]
     begin += [(0.0, {"act": "come", "who": who, "acked": 1}) for who in SHELLS]
     for passed, step in (*begin, *steps):

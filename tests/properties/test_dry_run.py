@@ -39,9 +39,7 @@ DOCUMENTS = (
 OPTIONS = st.fixed_dictionaries(
     {},
     optional={
-        "stages": st.sampled_from(
-            [("1", "rest"), ("site:b",), ("site:x", "rest"), ("label:ring=pilot", "rest")]
-        ),
+        "stages": st.sampled_from([("1", "rest"), ("site:b",), ("site:x", "rest"), ("label:ring=pilot", "rest")]),
         "confirm_s": st.sampled_from([60.0, 60.0, 1.0]),
         "auto_revert": st.just(value=True),
         "replace": st.just(value=True),

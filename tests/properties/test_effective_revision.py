@@ -54,9 +54,7 @@ def test_without_the_fields_the_active_revision_runs(
 ) -> None:
     plain = target(revision)
     assert effective.running_revision(plain, server, site, expired=expired) == plain.active
-    nothing_prepared = msgspec.structs.replace(
-        plain, prepared=None, early=objects.EarlyServers((site,), (), below)
-    )
+    nothing_prepared = msgspec.structs.replace(plain, prepared=None, early=objects.EarlyServers((site,), (), below))
     assert effective.running_revision(nothing_prepared, server, site, expired=expired) == plain.active
 
 
@@ -88,14 +86,10 @@ def test_older_readers_pass_over_the_fields(
     revision: int, servers: list[names.ServerId], sites: tuple[names.SiteName, ...], below: int
 ) -> None:
     previous = objects.RevisionPointer(revision - 2, names.Digest("c" * 64), 10)
-    made = target(
-        revision, objects.EarlyServers(sites, tuple(servers), below), objects.Unconfirmed(previous, 1.5)
-    )
+    made = target(revision, objects.EarlyServers(sites, tuple(servers), below), objects.Unconfirmed(previous, 1.5))
     read = msgspec.msgpack.decode(objects.encode(made), type=Released)
     assert all(getattr(read, name) == getattr(made, name) for name in Released.__struct_fields__)
-    assert objects.decode_target(objects.encode(read)) == msgspec.structs.replace(
-        made, early=None, unconfirmed=None
-    )
+    assert objects.decode_target(objects.encode(read)) == msgspec.structs.replace(made, early=None, unconfirmed=None)
     assert objects.decode_target(objects.encode(made)) == made
 
 

@@ -71,9 +71,7 @@ class Client:
 
     async def connected(self) -> None:
         """Until the connection breaks."""
-        person = await accounts.authenticate(
-            self._world.store, self._world.token.text, self._world.clock.wall(), None
-        )
+        person = await accounts.authenticate(self._world.store, self._world.token.text, self._world.clock.wall(), None)
         self.ask, request = anyio.create_memory_object_stream[Any](1000)
         for number, prefix in self.ranges.items():
             end = commands.prefix_end(prefix) if prefix.endswith(b"/") else b""
@@ -83,9 +81,7 @@ class Client:
             self.ask.send_nowait(rpc.WatchRequest(create_request=create))
         with self.ask, request, suppress(BrokenError):
             try:
-                await watches.watch(
-                    self._at, context.Caller("admin", "", "", "", person), request, self.write
-                )
+                await watches.watch(self._at, context.Caller("admin", "", "", "", person), request, self.write)
             except BaseExceptionGroup as several:
                 raise service.first_error(several) from several
 
@@ -129,9 +125,7 @@ async def play(world: mic_world.World, at: context.RequestContext, seed: int) ->
             for _ in range(source.randint(0, 8)):
                 await anyio.lowlevel.checkpoint()
         with anyio.fail_after(mic_world.DEADLINE_S):
-            while any(
-                client.next[number] <= revisions[-1] for number, revisions in wanted.items() if revisions
-            ):
+            while any(client.next[number] <= revisions[-1] for number, revisions in wanted.items() if revisions):
                 await anyio.lowlevel.checkpoint()
         tasks.cancel_scope.cancel()
     assert client.seen == wanted, seed

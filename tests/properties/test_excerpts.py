@@ -37,9 +37,7 @@ def _small_blocks_and_few_parents():
 def chain(seed):
     """Return a document in which references, groups and standbys cross sites, directly or through templates."""
     draw = random.Random(seed)
-    structure = {
-        f"s{s}": {f"s{s}n{n}": [] for n in range(draw.randint(1, 3))} for s in range(draw.randint(1, 7))
-    }
+    structure = {f"s{s}": {f"s{s}n{n}": [] for n in range(draw.randint(1, 3))} for s in range(draw.randint(1, 7))}
     servers = [server for placed in structure.values() for server in placed]
     names = [*(f"r{number}" for number in range(3 * len(servers))), "params", "environment"]
 
@@ -125,9 +123,7 @@ def test_an_index_that_reuses_earlier_blocks_holds_exactly_the_new_document(seed
     for _ in range(5):
         roles = {name: role for name, role in document.roles.items() if draw.random() < 0.9}
         roles |= {name: role for name, role in other.roles.items() if draw.random() < 0.1}
-        nested = {
-            "params": msgspec.to_builtins(document.roles)
-        }  # looks like the blocks of the previous index
+        nested = {"params": msgspec.to_builtins(document.roles)}  # looks like the blocks of the previous index
         roles[draw.choice(list(other.roles))] = model.Role(**nested)
         document = msgspec.structs.replace(document, roles=roles)
         body = model.canonical(document)

@@ -18,15 +18,9 @@ LOOPS = {"api.items": 2, "[]": 0, "range(3)": 3}
 
 # A piece of a line is its source, its output, and whether it consists only of tags and spaces.
 spaces = strategies.sampled_from([" ", "\t", "  "]).map(lambda text: (text, text, True))
-words = strategies.sampled_from(["ssl", "é", "a;", "${#a[@]}", "# b", "100% "]).map(
-    lambda text: (text, text, False)
-)
-expressions = strategies.sampled_from(sorted(PRINTED)).map(
-    lambda text: (f"{{{{ {text} }}}}", PRINTED[text], False)
-)
-tags = strategies.sampled_from(["{# note #}", "{# two\nlines #}", "{% set x = 1 %}"]).map(
-    lambda text: (text, "", True)
-)
+words = strategies.sampled_from(["ssl", "é", "a;", "${#a[@]}", "# b", "100% "]).map(lambda text: (text, text, False))
+expressions = strategies.sampled_from(sorted(PRINTED)).map(lambda text: (f"{{{{ {text} }}}}", PRINTED[text], False))
+tags = strategies.sampled_from(["{# note #}", "{# two\nlines #}", "{% set x = 1 %}"]).map(lambda text: (text, "", True))
 blocks = strategies.sampled_from(
     [(f"{{% if {text} %}}", "{% endif %}", int(holds)) for text, holds in CONDITIONS.items()]
     + [(f"{{% for item in {text} %}}", "{% endfor %}", count) for text, count in LOOPS.items()]

@@ -122,9 +122,7 @@ def test_a_series_of_edits_gives_the_same_results_with_and_without_a_memo(edits)
     for before, after in zip(bodies, [*bodies[1:], active], strict=False):
         change = undone.Change(active, bodies[0])
         narrowed = (change.narrow(before), change.narrow(after), change.active, change.target)
-        assert undone.find_undone_paths(*narrowed) == undone.find_undone_paths(
-            before, after, active, bodies[0]
-        )
+        assert undone.find_undone_paths(*narrowed) == undone.find_undone_paths(before, after, active, bodies[0])
 
 
 @pytest.mark.parametrize("template", SYSTEM_EDITS[-2:])
@@ -148,16 +146,11 @@ def test_a_change_at_one_site_compiles_and_validates_only_that_site(monkeypatch)
     assert [params["command"][-1] for params in checked if "--tax" in params.get("command", ())] == ["8"]
 
 
-@pytest.mark.parametrize(
-    ("module", "limit", "value"), [(values, "VALUES", 70), (limits, "DOCUMENT_BYTES", 3000)]
-)
+@pytest.mark.parametrize(("module", "limit", "value"), [(values, "VALUES", 70), (limits, "DOCUMENT_BYTES", 3000)])
 def test_the_limits_count_the_unchanged_sites_too(monkeypatch, module, limit, value):
     monkeypatch.setattr(module, limit, value)
     memo, outcomes = reading.Memo(), set()
     for count in range(0, 12, 2):
-        sites = {
-            f"c{n}": {"like": "branch", "servers": {"a": f"10.2.{n}.1", "b": f"10.2.{n}.2"}}
-            for n in range(count)
-        }
+        sites = {f"c{n}": {"like": "branch", "servers": {"a": f"10.2.{n}.1", "b": f"10.2.{n}.2"}} for n in range(count)}
         outcomes.add(check_full_and_incremental(sources({"sites": sites}), memo) is None)
     assert outcomes == {False, True}

@@ -1,4 +1,6 @@
-"""Properties of key ranges: counting them in the store's tree, and finding the prefix that permissions are checked against."""
+"""Properties of key ranges: counting them in the store's tree, and finding the prefix that permissions are checked
+against.
+"""
 
 import hypothesis
 from hypothesis import strategies as st

@@ -127,9 +127,7 @@ class AnyHistory(RuleBasedStateMachine):
             if ack.level >= messages.Level.APPLIED:
                 assert runs
                 assert ack.role not in self.in_progress
-            assert (ack.level is messages.Level.READY) <= (
-                runs and self.health[ack.role] is role.Health.HEALTHY
-            )
+            assert (ack.level is messages.Level.READY) <= (runs and self.health[ack.role] is role.Health.HEALTHY)
 
     @invariant()
     def a_role_that_is_not_ready_gives_a_reason_or_is_in_progress(self) -> None:

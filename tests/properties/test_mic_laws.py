@@ -1,6 +1,8 @@
-"""I1, I4, I7 over MIC's store: whatever two masters, their restarts and full disks do, each number is given once and kept.
+"""I1, I4, I7 over MIC's store: whatever two masters, their restarts and full disks do, each number is given once and
+kept.
 
-Outside of the store, a master notes what it has issued, and writes the next note beforehand: no restart may take that for issued.
+Outside of the store, a master notes what it has issued, and writes the next note beforehand: no restart may take that
+for issued.
 """
 
 import errno
@@ -18,9 +20,7 @@ from tests.support import builders, mic_world
 
 Act = tuple[str, int]
 ACTS = st.lists(
-    st.tuples(
-        st.sampled_from(["apply", "apply", "lose", "restart", "enroll", "expect", "full"]), st.integers(0, 1)
-    ),
+    st.tuples(st.sampled_from(["apply", "apply", "lose", "restart", "enroll", "expect", "full"]), st.integers(0, 1)),
     min_size=1,
     max_size=12,
 )

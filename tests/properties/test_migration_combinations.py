@@ -147,19 +147,13 @@ KNOWN = (
 )
 
 
-def _seen(
-    active: model.Document, *older: model.Document, members: mic.Places | None = None
-) -> kinds.ObservedState:
+def _seen(active: model.Document, *older: model.Document, members: mic.Places | None = None) -> kinds.ObservedState:
     held = mic.member_addresses(expansion.expand(active)) if members is None else members
     everyone = frozenset({*topology.site_by_server(_base())})
     live = [dynamic_rules.transition.DocumentInUse(names.Version(1, 9), active)]
-    live += [
-        dynamic_rules.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older
-    ]
+    live += [dynamic_rules.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older]
     facts = {mic.FACT: mic.format_members(held)}
-    return kinds.ObservedState(
-        CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=dynamic_rules.TODAY
-    )
+    return kinds.ObservedState(CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=dynamic_rules.TODAY)
 
 
 def _wrong(document: model.Document) -> list[str]:
@@ -184,9 +178,7 @@ def _check(goal: model.Document) -> None:
     """Every step is valid, leads to the goal and back, and starts no program elsewhere without its data."""
     before = _base()
     made = steps.plan_migration(before, goal, _seen(before))
-    if any(
-        refusal.rule == "D12" for refusal in made.refusals
-    ):  # a remote ws does not count as an admin endpoint
+    if any(refusal.rule == "D12" for refusal in made.refusals):  # a remote ws does not count as an admin endpoint
         return
     assert not made.refusals, made.refusals
     assert (made.steps[-1].document if made.steps else before) == goal

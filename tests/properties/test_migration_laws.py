@@ -69,9 +69,7 @@ def test_steps_are_valid_mutually_compatible_and_end_at_the_goal(goal: model.Doc
     assert not made.refusals, made.refusals
     active = BEFORE
     for step in made.steps:
-        wrong = [
-            one for one in validation.validate(step.document, builders.CATALOGUE) if one.severity == "error"
-        ]
+        wrong = [one for one in validation.validate(step.document, builders.CATALOGUE) if one.severity == "error"]
         assert not wrong
         plan = transition.plan(seen(active).live, step.document, builders.CATALOGUE, stepping=True)
         assert not plan.refusals, "both are in force somewhere"
@@ -111,6 +109,4 @@ def test_what_is_left_out_comes_back_as_it_was(goal: model.Document, servers_too
 
 def test_something_is_left_out() -> None:
     assert len(reduction.find_omittable_parts((BEFORE, BEFORE)).roles) == SITES * SERVERS * 2
-    assert len(reduction.find_omittable_parts((BEFORE, BEFORE), servers_too=True).servers) == SITES * (
-        SERVERS - 1
-    )
+    assert len(reduction.find_omittable_parts((BEFORE, BEFORE), servers_too=True).servers) == SITES * (SERVERS - 1)

@@ -12,9 +12,7 @@ ACTS = st.lists(st.tuples(st.sampled_from("abcde"), st.booleans(), st.integers(0
 
 
 @given(st.integers(1, 8), ACTS)
-def test_there_are_never_more_than_the_room_and_the_pushiest_goes(
-    room: int, acts: list[tuple[str, bool, int]]
-) -> None:
+def test_there_are_never_more_than_the_room_and_the_pushiest_goes(room: int, acts: list[tuple[str, bool, int]]) -> None:
     one = connection_limit.PendingConnections(room)
     inside: dict[int, str] = {}
     gone: list[str] = []

@@ -89,9 +89,7 @@ class TokenHistory:
         await self.tokens_follow_their_people(after)
 
     async def somebody_enters(self, held: dict[bytes, bytes]) -> None:
-        persons = [
-            accounts.PERSON.decode(value) for key, value in held.items() if key.startswith(accounts.PEOPLE)
-        ]
+        persons = [accounts.PERSON.decode(value) for key, value in held.items() if key.startswith(accounts.PEOPLE)]
         firsts = [key for key, value in held.items() if key.startswith(accounts.TOKENS)
                   and accounts.TOKEN.decode(value).kind is accounts.Kind.FIRST]  # fmt: skip
         enters = [one for one in persons if one.rank is accounts.Rank.ADMINISTRATOR and one.password]

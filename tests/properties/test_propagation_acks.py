@@ -137,9 +137,7 @@ CONVERGENCE_STEP = st.one_of(
 def targets_of(server: names.ServerId, *, leaving: bool) -> dict[names.ServerId, convergence.TargetServer]:
     """Target all servers except the last. One of them may be leaving the document."""
     return {
-        one: convergence.TargetServer(
-            names.ServerName(one), names.SiteName("north"), leaving and one == server
-        )
+        one: convergence.TargetServer(names.ServerName(one), names.SiteName("north"), leaving and one == server)
         for one in SERVERS[:-1]
     }
 
@@ -221,12 +219,7 @@ def test_rows_of_several_connections_give_the_same_state_in_any_order(
 ACKS = st.one_of(  # mostly the acks of healthy servers
     ACK,
     ACK.map(lambda ack: msgspec.structs.replace(ack, code=messages.STALE)),
-    *[
-        ACK.map(
-            lambda ack: msgspec.structs.replace(ack, level=messages.Level.READY, outcome=messages.Outcome.OK)
-        )
-    ]
-    * 4,
+    *[ACK.map(lambda ack: msgspec.structs.replace(ack, level=messages.Level.READY, outcome=messages.Outcome.OK))] * 4,
 )
 ROLLUP_STEP = st.one_of(
     st.tuples(

@@ -82,9 +82,7 @@ def test_random_bytes_raise_only_a_protocol_error(junk: bytes) -> None:
 
 
 @given(FRAME, st.data())
-def test_a_damaged_frame_is_another_frame_or_a_protocol_error(
-    frame: messages.AnyFrame, data: st.DataObject
-) -> None:
+def test_a_damaged_frame_is_another_frame_or_a_protocol_error(frame: messages.AnyFrame, data: st.DataObject) -> None:
     payload = bytearray(wire.encode(frame)[wire.HEADER_BYTES :])
     payload[data.draw(st.integers(0, len(payload) - 1))] ^= data.draw(st.integers(1, 255))
     cut = bytes(payload[: data.draw(st.integers(0, len(payload)))])
@@ -126,9 +124,7 @@ def test_all_chunks_in_order_yield_the_body(body: bytes, base: bytes | None) -> 
 
 
 @given(BODY, st.none() | BODY, st.lists(st.integers(0, 5), max_size=12))
-def test_chunks_in_any_order_yield_the_body_or_nothing(
-    body: bytes, base: bytes | None, order: list[int]
-) -> None:
+def test_chunks_in_any_order_yield_the_body_or_nothing(body: bytes, base: bytes | None, order: list[int]) -> None:
     assembly = encoding.Assembly(encoding.digest_of(body), len(body))
     made = pieces(body, base)
     for number in order:
@@ -139,9 +135,7 @@ def test_chunks_in_any_order_yield_the_body_or_nothing(
 
 
 @given(BODY, st.none() | BODY, st.data())
-def test_a_damaged_chunk_never_yields_a_different_body(
-    body: bytes, base: bytes | None, data: st.DataObject
-) -> None:
+def test_a_damaged_chunk_never_yields_a_different_body(body: bytes, base: bytes | None, data: st.DataObject) -> None:
     chunk, *_ = pieces(body, base)
     damaged = bytearray(chunk.data)
     damaged[data.draw(st.integers(0, len(damaged) - 1))] ^= data.draw(st.integers(1, 255))
@@ -197,9 +191,7 @@ def issued(revision: int, seq: int) -> tuple[mirror.SignedRecord, mirror.SignedT
     )
 
 
-@given(
-    st.integers(1, 9), st.dictionaries(st.integers(0, 5), st.integers(1, 99)), st.none() | st.integers(1, 99)
-)
+@given(st.integers(1, 9), st.dictionaries(st.integers(0, 5), st.integers(1, 99)), st.none() | st.integers(1, 99))
 def test_the_mirror_is_restored_from_the_configuration_cache(
     trust_seq: int, admissions: dict[int, int], revision: int | None
 ) -> None:

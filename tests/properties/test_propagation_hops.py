@@ -129,9 +129,7 @@ def test_a_child_is_offered_each_newer_target_once_and_nothing_older(
     for issue in ISSUES:
         bodies.add(issue.digest, issue.body)
     admit = publisher.Admit(publisher.Scope.SERVER, names.ServerName("n1"))
-    parent = publisher.Publisher(
-        CLUSTER, names.ServerId("p"), NOTHING, bodies, lambda _peer, _hello, _proof: admit
-    )
+    parent = publisher.Publisher(CLUSTER, names.ServerId("p"), NOTHING, bodies, lambda _peer, _hello, _proof: admit)
     knows: dict[names.LinkId, names.Serial] = {}
     now, newest = 0.0, 0
     for number, known, issue in steps:
@@ -167,9 +165,7 @@ class Parents:
     """Parents that misbehave for a while. From `good_at` on, one of them works correctly."""
 
     def __init__(self, moods: list[str], good: int, good_at: float) -> None:
-        self.places = tuple(
-            events.Parent(names.ServerName("p"), f"/{number}", 0) for number in range(len(moods))
-        )
+        self.places = tuple(events.Parent(names.ServerName("p"), f"/{number}", 0) for number in range(len(moods)))
         self._moods = moods
         self._good = good % len(moods)
         self._good_at = good_at

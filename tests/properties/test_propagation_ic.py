@@ -80,9 +80,7 @@ def test_the_fast_and_the_general_path_time_an_ack_alike(
                 machine.take_acks([(names.LinkId(link), ack, now)], now)
             else:
                 machine.handle(events.FrameReceived(names.LinkId(link), messages.Ack(ack)), now)
-        requests = [
-            stopwatch.TraceRequest(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()
-        ]
+        requests = [stopwatch.TraceRequest(names.Version(1, 1), cluster.sid(name)) for name in CHILDREN.values()]
         took.append([machine.watch.timings(one) for one in requests])
     assert took[0] == took[1]
 
@@ -167,7 +165,5 @@ def test_assigned_servers_share_a_heartbeat_and_still_get_a_lost_membership_reco
     assert beats(2.0)[1, 2] == without
     assert machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 3.0)]) is None
     assert beats(4.0)[2,].admission == admission.content.serial
-    (offer,) = cluster.sent_frames(
-        machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 5.0)]), messages.Offer
-    )
+    (offer,) = cluster.sent_frames(machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 5.0)]), messages.Offer)
     assert offer.objects == (admission.raw,)

@@ -181,10 +181,7 @@ class AnyOrder(RuleBasedStateMachine):
 
     @invariant()
     def a_run_with_restart_after_never_waits_without_a_deadline(self):
-        if (
-            self.readiness.phase is readiness.Phase.WAITING
-            and self.readiness.params.health_probe.restart_after
-        ):
+        if self.readiness.phase is readiness.Phase.WAITING and self.readiness.params.health_probe.restart_after:
             assert self.readiness.deadline > self.now
 
 

@@ -28,9 +28,7 @@ def simulate(change_times, failures=(), **options):
         elif fails:
             plan.on_rendered(now, schedule.Outcome.FAILED)
         else:
-            plan.on_rendered(
-                now, schedule.Outcome.UNCHANGED if file == content else schedule.Outcome.REPLACED
-            )
+            plan.on_rendered(now, schedule.Outcome.UNCHANGED if file == content else schedule.Outcome.REPLACED)
             file = content
     return reloads
 
@@ -65,9 +63,7 @@ READS = (Selection("/kv/a/1", False), Selection("/kv/a/", True), Selection("/kv/
 
 
 @hypothesis.given(
-    strategies.lists(
-        strategies.tuples(strategies.sampled_from(KEYS), strategies.sampled_from(["put", "delete"]))
-    ),
+    strategies.lists(strategies.tuples(strategies.sampled_from(KEYS), strategies.sampled_from(["put", "delete"]))),
     strategies.lists(strategies.tuples(strategies.integers(0, 1), strategies.integers(1, 4))),
 )
 def test_a_snapshot_is_at_one_revision_however_its_watches_interleave(changes, deliveries):
@@ -78,9 +74,7 @@ def test_a_snapshot_is_at_one_revision_however_its_watches_interleave(changes, d
 
     def read(selection, revision):
         latest = {event.item.key: event for event in history[: revision - 1]}
-        items = (
-            event.item for key, event in latest.items() if event.type == "put" and selection.contains(key)
-        )
+        items = (event.item for key, event in latest.items() if event.type == "put" and selection.contains(key))
         return snapshot.values_of(items)
 
     current, watches, positions = snapshot.Snapshot(1), sorted(snapshot.plan_watches(READS, ())), [1, 1]
@@ -91,9 +85,7 @@ def test_a_snapshot_is_at_one_revision_however_its_watches_interleave(changes, d
         events = [event for event in history[start - 1 : end - 1] if watch.contains(event.item.key)]
         current.advance(watch, events, end)
         assert current.revision == max(positions)
-        assert current.values == {
-            selection: read(selection, current.revision) for selection in current.values
-        }
+        assert current.values == {selection: read(selection, current.revision) for selection in current.values}
 
 
 def test_a_watch_that_the_token_may_not_read_is_split():

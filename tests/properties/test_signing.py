@@ -1,4 +1,6 @@
-"""The law of signed objects: only these bytes, as this kind, for this cluster, by a key reached through endorsements."""
+"""The law of signed objects: only these bytes, as this kind, for this cluster, by a key reached through
+endorsements.
+"""
 
 import itertools
 
@@ -95,9 +97,7 @@ def test_a_bundle_may_still_list_a_key_that_this_keyring_has_retired() -> None:
     """A coordinator that was restored from the middle of a rotation sends such a bundle."""
     line = [signer(number) for number in range(1, 5)]
     entries = (line[0].unendorsed_key(), *(old.endorse(new.public) for old, new in itertools.pairwise(line)))
-    ring = signing.Keyring(
-        CLUSTER, signing.TrustBody(1, 4, entries[:3], (), retired=(line[0].key_id, line[1].key_id))
-    )
+    ring = signing.Keyring(CLUSTER, signing.TrustBody(1, 4, entries[:3], (), retired=(line[0].key_id, line[1].key_id)))
     body = msgspec.msgpack.encode(signing.TrustBody(1, 4, entries, (), retired=(line[0].key_id,)))
     renewed = ring.verify_update(line[2].sign(signing.TRUST, body))
     assert renewed.verify(line[3].sign("target", b"x"), "target", CLUSTER) == b"x"

@@ -38,9 +38,7 @@ def shared_with(changes):
 @given(CHANGES, st.builds(names.Epoch, EDGE, EDGE), st.builds(names.Serial, EDGE, EDGE))
 def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
     holds = objects.SerialNumbers(names.Serial(1, 7), names.Serial(1, 2), admission)
-    ack = signed().ack(
-        **{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes
-    )
+    ack = signed().ack(**{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes)
     frames = dict(versions.frames_by_protocol((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
     assert frames[1,] == frames[2,] == messages.Ack(ack)
     assert wire.decode_ack_frame(wire.encode(frames[3,])) == ack
@@ -61,9 +59,7 @@ def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers)
 
 
 PARTS = st.lists(st.tuples(st.integers(1, 4), st.integers(1, 6), st.integers(0, 1)), min_size=1, max_size=4)
-STEP = st.tuples(
-    st.sampled_from(["split"] * 5 + ["whole", "gone", "come", "expired", "again"]), CHANGES, PARTS
-)
+STEP = st.tuples(st.sampled_from(["split"] * 5 + ["whole", "gone", "come", "expired", "again"]), CHANGES, PARTS)
 
 
 def ic_states(steps, *, split):
@@ -82,9 +78,7 @@ def ic_states(steps, *, split):
             acks = [(to, split_acks.join(messages.SplitAck(shared, part)), at) for to, part, at in parts]
             outputs = machine.take_acks(acks, now)
         elif word == "again":
-            outputs = machine.handle(
-                events.FrameReceived(parent, messages.Newest(objects.SerialNumbers())), now
-            )
+            outputs = machine.handle(events.FrameReceived(parent, messages.Newest(objects.SerialNumbers())), now)
         else:
             outputs = machine.handle(events.Disconnected(link, "lost"), now)
             if word != "gone" and (name := CHILDREN.get(link)):
@@ -120,9 +114,7 @@ def test_mic_believes_the_same_of_a_group_as_of_its_rows(steps):
         cluster.come(mic, 1, cluster.sid("n1"), made.hello(cluster.KINDS.IC, "icn1", "n1"))
     first = (True, {"level": LEVEL.HELD}, {"n1": 0, "n2": 0})
     for seq, (full, changes, named) in enumerate([first, *steps], 1):
-        group = messages.Group(
-            tuple(map(cluster.sid, named)), shared_with(changes), b"".join(map(own, named.values()))
-        )
+        group = messages.Group(tuple(map(cluster.sid, named)), shared_with(changes), b"".join(map(own, named.values())))
         rollup, states = messages.Rollup(seq, full, (), (group,)), []
         for mic, frame in zip(machines, (rollup, split_acks.with_full_acks(rollup)), strict=True):
             outputs, observed = cluster.hear(mic, 1, frame), mic.convergence
@@ -133,9 +125,7 @@ def test_mic_believes_the_same_of_a_group_as_of_its_rows(steps):
 
 def table_of(servers, shared, awaited=0):
     table = ack_table.Table()
-    acks = {
-        f"{number:064}": messages.SplitAck(shared, b"\x7f" * messages.OWN_BYTES) for number in range(servers)
-    }
+    acks = {f"{number:064}": messages.SplitAck(shared, b"\x7f" * messages.OWN_BYTES) for number in range(servers)}
     table.record_group(shared, acks, 0.0, awaited)
     return table
 
@@ -144,14 +134,9 @@ def table_of(servers, shared, awaited=0):
 @pytest.mark.parametrize("letter", ["", "\U0001f600"])
 @pytest.mark.parametrize("protocol", [1, 2])
 def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
-    table = table_of(
-        servers, ack_bounds.truncate_ack(shared_with({"issuer": letter * 99, "program": letter * 99}))
-    )
+    table = table_of(servers, ack_bounds.truncate_ack(shared_with({"issuer": letter * 99, "program": letter * 99})))
     rollups = table.flush(0.0, answered=True)
-    older = [
-        wire.decode(wire.encode(versions.translate_frame(one, protocol))[wire.HEADER_BYTES :])
-        for one in rollups
-    ]
+    older = [wire.decode(wire.encode(versions.translate_frame(one, protocol))[wire.HEADER_BYTES :]) for one in rollups]
     assert all(len(one.groups) == 1 and not one.rows for one in rollups)
     assert [row for one in older for row in one.rows] == list(table.rows.values())
 
@@ -162,9 +147,7 @@ def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
 def test_a_server_that_falls_back_does_not_wait_for_many_others(before, wait_s):
     table, applied = table_of(1, shared_with({"level": before})), shared_with({"level": LEVEL.APPLIED})
     table.flush(0.0, answered=True)
-    table.record_group(
-        applied, dict.fromkeys(table.rows, messages.SplitAck(applied, own(2))), 0.0, limits.ROLLUP_MANY
-    )
+    table.record_group(applied, dict.fromkeys(table.rows, messages.SplitAck(applied, own(2))), 0.0, limits.ROLLUP_MANY)
     assert table.deadline == wait_s
 
 
@@ -186,7 +169,5 @@ def test_an_unreadable_group_costs_its_own_servers():
 def test_groups_are_cut_to_the_number_of_servers_of_a_system():
     many = limits.SERVERS - 5
     group = messages.Group(("s",) * many, shared_with({}), own(1) * many)
-    cut = ack_bounds.truncate_rollup(
-        messages.Rollup(1, False, (messages.Row("s", True, None),), (group,) * 3)
-    )
+    cut = ack_bounds.truncate_rollup(messages.Rollup(1, False, (messages.Row("s", True, None),), (group,) * 3))
     assert [len(one.servers) for one in cut.groups] == [many, 4]

@@ -188,9 +188,7 @@ def put(number: int, key: bytes = b"/a/k") -> commands.Txn:
     return commands.Txn(success=(commands.put(key, b"%d" % number),))
 
 
-def published(
-    hub: watch.WatchHub, state: mvcc.State, command: commands.Command, now: float = 0.0
-) -> mvcc.State:
+def published(hub: watch.WatchHub, state: mvcc.State, command: commands.Command, now: float = 0.0) -> mvcc.State:
     state, result = mvcc.apply(state, command)
     assert isinstance(result, mvcc.Applied)
     hub.publish(state, result.events, now)
@@ -215,9 +213,7 @@ def test_a_slow_watcher_receives_every_change(
             if not isinstance(result, mvcc.Applied):
                 continue
             hub.publish(state, result.events)
-            wanted += [
-                one for one in result.events if one.item.key.startswith(prefix) and state.revision >= start
-            ]
+            wanted += [one for one in result.events if one.item.key.startswith(prefix) and state.revision >= start]
             if source.random() < 0.1:
                 take(watcher, hub, state, received)
         while watcher.has_pending:

@@ -79,9 +79,7 @@ class Model:
                 return "duplicate_key"
             if put.lease and put.lease not in self.leases:
                 return "lease_gone"
-        if any(
-            covers(one, put.key) for one in operations if isinstance(one, commands.Delete) for put in puts
-        ):
+        if any(covers(one, put.key) for one in operations if isinstance(one, commands.Delete) for put in puts):
             return "duplicate_key"
         responses = tuple(map(self._perform, operations))
         self.revision += bool(self.events)
@@ -89,9 +87,7 @@ class Model:
 
     def _holds(self, compare: commands.Compare) -> bool:
         item = self.items.get(compare.key, port.KeyValue(b"", b"", 0, 0, 0))
-        actual = (item.create_revision, item.mod_revision, item.version, item.value, item.lease)[
-            compare.target
-        ]
+        actual = (item.create_revision, item.mod_revision, item.version, item.value, item.lease)[compare.target]
         if type(actual) is not type(compare.operand) or (isinstance(actual, bytes) and not item.version):
             return False
         return bool(RELATIONS[compare.relation](actual, compare.operand))

@@ -1,8 +1,10 @@
-"""Opens data of a released version with a later program: `python -m tests.released.check TIERCAST [NAME...]`, exit 0 or 1.
+"""Opens data of a released version with a later program: `python -m tests.released.check TIERCAST [NAME...]`, exit 0 or
+1.
 
-Each `NAME.tar.gz` is unpacked and started, compared with `NAME.json.xz`, changed once more, stopped, and read by `store check`. One
-line per fixture, with the differences below it; `--keep` leaves the directories. As root it runs in a network namespace of its
-own (`--here`: in this one); only loopback addresses are used. Items that expire are judged by the present date.
+Each `NAME.tar.gz` is unpacked and started, compared with `NAME.json.xz`, changed once more, stopped, and read by
+`store check`. One line per fixture, with the differences below it; `--keep` leaves the directories. As root it runs in
+a network namespace of its own (`--here`: in this one); only loopback addresses are used. Items that expire are judged
+by the present date.
 """
 
 import contextlib
@@ -83,15 +85,11 @@ def role_errors(running: system.System) -> list[str]:
     for name in running.shells:
         with contextlib.suppress(system.WrongError):
             roles = [one for node in running.own(name)["nodes"] for one in node["roles"] if one["code"]]
-            found += [
-                f"{name}: {one['role']} is {one['health']}: {one['code']}: {one['detail']}" for one in roles
-            ]
+            found += [f"{name}: {one['role']} is {one['health']}: {one['code']}: {one['detail']}" for one in roles]
     return found
 
 
-def check_fixture(
-    program: str, name: str, root: pathlib.Path, more: fixture.Part | None = None
-) -> fixture.Check:
+def check_fixture(program: str, name: str, root: pathlib.Path, more: fixture.Part | None = None) -> fixture.Check:
     """Everything about one fixture; `more` runs while the system still has all of its servers."""
     manifest = unpack(name, root)
     with system.System(program, root) as running:

@@ -44,7 +44,9 @@ def begin(check: fixture.Check) -> None:
 
 
 def hand_over(running: system.System, manifest: dict[str, Any]) -> list["subprocess.Popen[bytes]"]:
-    """Continue after `store members`: the other members join, and serve until a document places mic on their servers."""
+    """Continue after `store members`: the other members join, and serve until a document places mic on
+    their servers.
+    """
     file, _document, others = manifest["hand_over"]
     for name in others:
         running.start(name, manifest["servers"][name])
@@ -88,9 +90,7 @@ def history(check: fixture.Check) -> None:
     check.same(found["drafts"], running.ask("history", "--drafts")["drafts"], "drafts")
     place, expected = running.root / "audit.jsonl", found["audit"]
     running.do("audit", "--export", place)
-    every = [json.loads(line) for line in place.read_text(encoding="utf-8").splitlines()][
-        : expected["entries"]
-    ]
+    every = [json.loads(line) for line in place.read_text(encoding="utf-8").splitlines()][: expected["entries"]]
     entries = [{key: one[key] for key in AUDITED} for one in every]
     check.same(
         expected["digest"],
@@ -257,9 +257,7 @@ def recovery(check: fixture.Check) -> None:
     shutil.rmtree(running.directory("c1"))
     (running.root / "passphrase").write_text(manifest["passphrase"] + "\n", encoding="utf-8")
     at = ("--dir", running.directory("c1"))
-    running.do(
-        "server", "import-keys", files / "c1.keys", "--passphrase-file", running.root / "passphrase", *at
-    )
+    running.do("server", "import-keys", files / "c1.keys", "--passphrase-file", running.root / "passphrase", *at)
     ask = manifest["servers"]["n1"]
     running.do("store", "recover", "--snapshot", files / "store.snapshot", "--ask", ask, "--yes", *at)
     running.start("c1", manifest["servers"]["c1"])

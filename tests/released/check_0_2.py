@@ -1,8 +1,9 @@
 """The steps that check the fixtures of 0.2.0. Each fixture has two sites of one server and was stopped cleanly.
 
-`staged` holds a paused staged rollout, `trial` an unconfirmed revision whose time has run out, and `migration` a migration that
-is paused after its first step. `kept` holds the data, logs and exits of programs, a standby group after a switchover, a trace,
-a freeze, a maintenance window, a program's certificate, keys and a lease. Whatever expires is judged by the current date.
+`staged` holds a paused staged rollout, `trial` an unconfirmed revision whose time has run out, and `migration` a
+migration that is paused after its first step. `kept` holds the data, logs and exits of programs, a standby group after
+a switchover, a trace, a freeze, a maintenance window, a program's certificate, keys and a lease. Whatever expires is
+judged by the current date.
 """
 
 import json
@@ -23,9 +24,7 @@ def greets(check: fixture.Check, greetings: dict[str, str], addresses: dict[str,
     for server, word in greetings.items():
 
         def responds(server: str = server, word: str = word) -> bool:
-            with socket.create_connection(
-                ((addresses or check.manifest["servers"])[server], 9000), 10
-            ) as peer:
+            with socket.create_connection(((addresses or check.manifest["servers"])[server], 9000), 10) as peer:
                 return peer.recv(200).decode().partition(" ")[0] == word
 
         system.until(responds, f"{server} greets with {word!r}")
@@ -43,17 +42,13 @@ def begin(check: fixture.Check) -> None:
     greets(check, manifest["greetings"])
     running.converged(check.found["version"][1] + ("trial" in manifest))
     if "rollout show" in manifest["said"]:
-        system.until(
-            lambda: _output(running, "rollout show")["stages"][0]["ready"], "the first stage is ready"
-        )
+        system.until(lambda: _output(running, "rollout show")["stages"][0]["ready"], "the first stage is ready")
 
 
 def _output(running: system.System, command: str) -> Any:
     text = running.do(*command.split(), "-o", "json", codes=IN_PROGRESS).out
     return (
-        [json.loads(line) for line in text.splitlines()]
-        if command.startswith(("events", "logs"))
-        else json.loads(text)
+        [json.loads(line) for line in text.splitlines()] if command.startswith(("events", "logs")) else json.loads(text)
     )
 
 
@@ -92,9 +87,7 @@ def _revised(running: system.System, old: str, new: str) -> str:
 def staged(check: fixture.Check) -> None:
     """The rollout is still paused, blocks other changes, and can be resumed."""
     running = check.system
-    check.same(
-        4, running.run("apply", _revised(running, '"old"', '"other"'), "-y").code, "exit code of a change"
-    )
+    check.same(4, running.run("apply", _revised(running, '"old"', '"other"'), "-y").code, "exit code of a change")
     greets(check, check.manifest["greetings"])
     running.do("rollout", "resume", codes=IN_PROGRESS)
     running.converged(3)
@@ -131,9 +124,7 @@ def programs(check: fixture.Check) -> None:
         path = running.root / name
         found = [fixture.sha256(path.read_bytes()), path.stat().st_mode & 0o777] if path.exists() else None
         check.same(expected, found, name)
-    exits = [
-        one for one in running.ask("describe", "writer")["exits"] if one["at"] <= manifest["exits"][-1]["at"]
-    ]
+    exits = [one for one in running.ask("describe", "writer")["exits"] if one["at"] <= manifest["exits"][-1]["at"]]
     check.same(manifest["exits"], exits, "exits")
     added = {
         "c1/writer": "started",
@@ -146,9 +137,7 @@ def programs(check: fixture.Check) -> None:
         before = manifest["lives"][name]
         check.same([before, [line]], [lines[: len(before)], sorted(set(lines[len(before) :]))], name)
     instances = running.ask("describe", "cache1")["instances"]
-    check.same(
-        ["cache2"], [one["role"] for one in instances if one["does"] == "active"], "the active instance"
-    )
+    check.same(["cache2"], [one["role"] for one in instances if one["does"] == "active"], "the active instance")
 
 
 def certificate(check: fixture.Check) -> None:
@@ -163,9 +152,7 @@ def certificate(check: fixture.Check) -> None:
     tls = ssl.create_default_context(cafile=folder / "ca.pem")
     tls.load_cert_chain(folder / "cert.pem", folder / "key.pem")
     url = f"https://{check.manifest['servers']['c1']}:2379/v3/kv/range"
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls)
-    )
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
     with opener.open(url, b'{"key": "YXBwL2xlYWRlcg=="}', timeout=60) as response:
         check.same("bjI=", json.load(response)["kvs"][0]["value"], "app/leader through the etcd API")
     running.do("admin", "token", "renew", folder)

@@ -1,8 +1,9 @@
-"""The steps that check the fixtures of 0.3.0. Each has a head office of one server and a branch of two, which starts first.
+"""The steps that check the fixtures of 0.3.0. Each has a head office of one server and a branch of two, which starts
+first.
 
-`branch` holds secrets, artifacts, published keys, runs of jobs, a standby group after a switchover and a saved plan. In `window`
-the branch waits for its maintenance window. In `bundle` it has imported one bundle, and a second one has not been imported yet.
-The programs of the branch append what they were started with to the file `lives`.
+`branch` holds secrets, artifacts, published keys, runs of jobs, a standby group after a switchover and a saved plan. In
+`window` the branch waits for its maintenance window. In `bundle` it has imported one bundle, and a second one has not
+been imported yet. The programs of the branch append what they were started with to the file `lives`.
 """
 
 import subprocess
@@ -24,9 +25,7 @@ def _shops_start(check: fixture.Check, words: str = "") -> None:
     """Wait until both shops have started with `words`, or else exactly as they last did."""
     for role in ("b001-shop1", "b001-shop2"):
         wanted = words or check.manifest["lives"][role][-1]
-        system.until(
-            lambda r=role, w=wanted: w in "".join(new_lives(check, r)[-1:]), f"{role} starts with {wanted}"
-        )
+        system.until(lambda r=role, w=wanted: w in "".join(new_lives(check, r)[-1:]), f"{role} starts with {wanted}")
         check.compared += 1
 
 
@@ -46,14 +45,10 @@ def offline(check: fixture.Check) -> None:
     for name in BRANCH:
         running.start(name, manifest["servers"][name])
     _shops_start(check)
-    system.until(
-        lambda: "active" in "".join(new_lives(check, manifest["active"])), "the same instance is active"
-    )
+    system.until(lambda: "active" in "".join(new_lives(check, manifest["active"])), "the same instance is active")
     for name in BRANCH:
         local = ("kv", "get", "--local", "--prefix", "--dir", running.directory(name))
-        items = [
-            item for prefix in ("flags/", "sites/b001/") for item in running.ask(*local, prefix)["items"]
-        ]
+        items = [item for prefix in ("flags/", "sites/b001/") for item in running.ask(*local, prefix)["items"]]
         check.same(manifest["local_keys"], items, f"published keys of {name}")
 
 

@@ -1,4 +1,5 @@
-"""The steps that check the fixtures of 0.4.0. Each has a head office, and a branch with two shops and two standby groups.
+"""The steps that check the fixtures of 0.4.0. Each has a head office, and a branch with two shops and two standby
+groups.
 
 `archive` holds a generated password, a job history, a queued run and a backup archive. In `markers`, the data of one
 active instance was emptied and that of the other replaced by an old image. In `owed`, the branch waits for its weekly
@@ -44,9 +45,7 @@ def active_instances(check: fixture.Check) -> None:
 
     def fences() -> dict[str, int]:
         lives = {role: check_0_3.new_lives(check, role) for role in ("db1", "db2", "queue1", "queue2")}
-        active = {
-            role: [line for line in lines if line.startswith("active")] for role, lines in lives.items()
-        }
+        active = {role: [line for line in lines if line.startswith("active")] for role, lines in lives.items()}
         return {role: min(int(line.split()[1]) for line in lines) for role, lines in active.items() if lines}
 
     system.until(lambda: len(fences()) >= 2, "both groups have an active instance")

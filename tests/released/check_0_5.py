@@ -1,6 +1,7 @@
 """The steps that check `chain`, the fixture of 0.5.0: a head office, and a branch of two servers after a power cut.
 
-- The head office holds outbox entries, of which one was taken, and the branch holds undelivered ones and a newer report.
+- The head office holds outbox entries, of which one was taken, and the branch holds undelivered ones and a newer
+  report.
 - A program and a standby group with a `data_directory` were renamed, and the second instance is active.
 - A receiver has been told of a failed job.
 - A rollout with a policy from both options and the document waits for the branch's weekly window.
@@ -74,9 +75,7 @@ def _wait_for_values(check: fixture.Check, prefix: str, wanted: list[str]) -> No
 
 def unpacked(check: fixture.Check) -> None:
     relocate(check.system.root, NEUTRAL_ROOT, str(check.system.root))
-    for path in check.system.root.glob(
-        "*/outbox/*/*"
-    ):  # delivered entries expire by the times of their files
+    for path in check.system.root.glob("*/outbox/*/*"):  # delivered entries expire by the times of their files
         path.touch()
     check_0_4.outside_the_window(check)
 
@@ -95,12 +94,8 @@ def stored_keys(check: fixture.Check) -> None:
 def identities(check: fixture.Check) -> None:
     """The renamed roles start in their old state directories, and the same instance is active."""
     for folder, role in (("notes", "started"), ("db1", "standby"), ("db2", "active")):
-        system.until(
-            lambda f=folder, r=role: check_0_3.new_lives(check, f)[-1:] == [r], f"{role} in {folder}"
-        )
-    check.same(
-        False, "active" in check_0_3.new_lives(check, "db1"), "whether the old standby has been active"
-    )
+        system.until(lambda f=folder, r=role: check_0_3.new_lives(check, f)[-1:] == [r], f"{role} in {folder}")
+    check.same(False, "active" in check_0_3.new_lives(check, "db1"), "whether the old standby has been active")
     folders = sorted(path.parent.name for path in check.system.root.glob("*/state/*/lives"))
     check.same(sorted(check.manifest["lives"]), folders, "state directories")
 
@@ -119,16 +114,12 @@ def notifications(check: fixture.Check) -> None:
     """The end of the known problem is the only alert about it, and it closes the same incident."""
     with receiver() as alerts:
         problems = [
-            one
-            for one in check.system.ask("status", codes=check_0_1.SETTLED)["problems"]
-            if one["role"] == "export"
+            one for one in check.system.ask("status", codes=check_0_1.SETTLED)["problems"] if one["role"] == "export"
         ]
         check.same([check.manifest["problem"]], problems, "the open problem")
         (check.system.directory("c1") / "state/export/repaired").touch()
         check.system.do("run", "export")
-        system.until(
-            lambda: [one for one in alerts if one["status"] == "resolved"], "the problem is resolved"
-        )
+        system.until(lambda: [one for one in alerts if one["status"] == "resolved"], "the problem is resolved")
         check.same([check.manifest["alert"] | {"status": "resolved"}], alerts, "alerts")
 
 

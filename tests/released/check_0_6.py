@@ -1,7 +1,7 @@
 """The steps that check `teams`, the fixture of 0.6.0: a head office, and a branch of one server after a power cut.
 
-- A release of the application `shop` waits for its weekly window, and a later release of `signs` has finished. The branch
-  therefore runs two revisions.
+- A release of the application `shop` waits for its weekly window, and a later release of `signs` has finished. The
+  branch therefore runs two revisions.
 - The branch owes a further release of `signs`, which is paused, fails at the branch and has `auto_revert`.
 - Two artifacts share a file, which the head office and its backup store once.
 - A delivered outbox entry has its sender's ID.
@@ -27,8 +27,7 @@ def send_command(running: system.System, value: str) -> tuple[object, ...]:
 def describe_releases(running: system.System) -> dict[str, Any]:
     """Return the state and the policy of each application's last release."""
     reports = {
-        name: running.ask("rollout", "show", "--app", name, codes=check_0_1.SETTLED)
-        for name in ("shop", "signs")
+        name: running.ask("rollout", "show", "--app", name, codes=check_0_1.SETTLED) for name in ("shop", "signs")
     }
     return {name: {field: report[field] for field in RELEASE_FIELDS} for name, report in reports.items()}
 
@@ -40,9 +39,7 @@ def _list_starts(check: fixture.Check, role: str) -> list[str]:
 
 
 def _expect_starts(check: fixture.Check, role: str, expected: list[str]) -> None:
-    system.until(
-        lambda: _list_starts(check, role)[-1:] == expected[-1:], f"{role} starts with {expected[-1]}"
-    )
+    system.until(lambda: _list_starts(check, role)[-1:] == expected[-1:], f"{role} starts with {expected[-1]}")
     check.same(expected, _list_starts(check, role), f"the starts of {role}")
 
 

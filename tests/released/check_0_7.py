@@ -22,18 +22,14 @@ SESSION = f"session:{'07' * 16}"
 LOCK = "migration"
 
 
-def post(
-    running: system.System, operation: str, body: dict[str, Any], *, token: str = "", key: str = ""
-) -> Any:
+def post(running: system.System, operation: str, body: dict[str, Any], *, token: str = "", key: str = "") -> Any:
     """Send a request for keys with an optional idempotency key. Return the response, or the status of an error."""
     contexts = json.loads((running.root / "contexts.yaml").read_bytes())
     context = contexts["contexts"][contexts["current"]]
     server = context["server"] if isinstance(context["server"], str) else context["server"][0]
     headers = {"Authorization": f"Bearer {token or context['token']}", "Content-Type": "application/json"}
     headers |= {"Idempotency-Key": key} if key else {}
-    request = urllib.request.Request(
-        f"{server}/api/admin/v1/kv/{operation}", json.dumps(body).encode(), headers
-    )
+    request = urllib.request.Request(f"{server}/api/admin/v1/kv/{operation}", json.dumps(body).encode(), headers)
     tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=context["ca"]))
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
     try:
@@ -86,9 +82,7 @@ def release_lock(check: fixture.Check) -> None:
     running = check.system
     for name, lease in check.manifest["queue"].items():
         ran = running.run("kv", "lock", LOCK, "--timeout", "1s", "--", "echo", "locked")
-        check.same(
-            [check.manifest["lock_timeout_code"], ""], [ran.code, ran.out], f"a caller behind the {name}"
-        )
+        check.same([check.manifest["lock_timeout_code"], ""], [ran.code, ran.out], f"a caller behind the {name}")
         running.do("kv", "lease", "revoke", lease)
     check.same("locked\n", running.do("kv", "lock", LOCK, "--", "echo", "locked").out, "the next holder")
 
@@ -112,9 +106,7 @@ def expire_key(check: fixture.Check) -> None:
     """The key with the short lease is deleted after the restart, and the key with the long lease stays."""
     running = check.system
     system.until(lambda: check_0_5.values(running, "presence/") == ["long"], "the short lease expires")
-    stored = running.do(
-        "kv", "get", "presence/short", "--rev", check.manifest["short_revision"], "-o", "value"
-    )
+    stored = running.do("kv", "get", "presence/short", "--rev", check.manifest["short_revision"], "-o", "value")
     check.same("short", stored.out, "the key before it expired")
 
 

@@ -1,4 +1,5 @@
-"""Compiles the documents on standard input with the release that runs this script, and prints each program's parameters.
+"""Compiles the documents on standard input with the release that runs this script, and prints each program's
+parameters.
 
 The script imports nothing from `tests`, because the Python of an earlier release runs it.
 """
@@ -14,9 +15,7 @@ def parameters(text, *basis):
     result = reading.read([reading.Source("document.yaml", text.encode())], *basis)
     if not result.valid:
         return None
-    return json.loads(
-        json.dumps({name: role.params for name, role in expansion.expand(result.document).roles.items()})
-    )
+    return json.loads(json.dumps({name: role.params for name, role in expansion.expand(result.document).roles.items()}))
 
 
 if __name__ == "__main__":

@@ -77,7 +77,7 @@ structure:
     c1: [mic1, dc1, ws1]
     c2: [{mic2}ws2, countc2]
     c3: [{mic3}icc3, greetc3]
-"""
+"""  # noqa: E501 verbatim text
 SIX = """\
 schema: tiercast/1
 general: {{master_domain: acme}}

@@ -1,8 +1,8 @@
 """Follows the manual's downgrade with a system that this version created: `python -m tests.released.downgrade OLD NEW`.
 
-The system has a standby group, has been switched over, and has used published keys. After the downgrade and after the next
-upgrade, exactly one instance must be active, and changes must work. `--order` gives the order of the servers, in which
-`n1+n2` stands for two servers that are stopped together.
+The system has a standby group, has been switched over, and has used published keys. After the downgrade and after the
+next upgrade, exactly one instance must be active, and changes must work. `--order` gives the order of the servers, in
+which `n1+n2` stands for two servers that are stopped together.
 """
 
 import argparse
@@ -55,9 +55,7 @@ def _replace(running: maker.Maker, step: str, program: str, *, has_group: bool) 
     for server in servers:
         running.programs[server] = program
         running.start(server, PLACES[server])
-    system.until(
-        lambda: all(running.own(server)["parent"] for server in servers), f"{step} is connected", WITHIN_S
-    )
+    system.until(lambda: all(running.own(server)["parent"] for server in servers), f"{step} is connected", WITHIN_S)
     running.converged(None, WITHIN_S)
     if has_group:
         _one_is_active(running, f"after {step} was replaced")

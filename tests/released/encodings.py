@@ -1,7 +1,7 @@
 """Stored and sent bytes that no type describes: names of files and keys, magic numbers, framing, signatures and hashes.
 
-`fixed` encodes fixed input, and its result never changes. `random` encodes with random parts, such as a nonce; `DECODED`
-says for each whether bytes of a released program still decode.
+`fixed` encodes fixed input, and its result never changes. `random` encodes with random parts, such as a nonce;
+`DECODED` says for each whether bytes of a released program still decode.
 """
 
 from collections.abc import Callable
@@ -88,14 +88,16 @@ def _files() -> dict[str, Any]:
         "lock": lock.FILE,
         "identity file": [
             authority.DIRECTORY, authority.AUTHORITY_DIRECTORY, authority.TRUST_FILE, authority.ADMISSION_FILE,
-            authority.JOINED_FILE, authority.CURRENT_FILE, authority.NEXT_KEY_FILE, authority.ROTATED_FILE, bootstrap.FILE,
+            authority.JOINED_FILE, authority.CURRENT_FILE, authority.NEXT_KEY_FILE, authority.ROTATED_FILE,
+            bootstrap.FILE,
             join_server.KEY_FILE, join_server.LINE_FILE, leave_system.LEFT_FILE,
         ],
         "ledger file": [ledger.HEAD, ledger.NEWEST, ledger.BOOT, ledger._body_name(names.Digest("digest"))],
         "ledger object": [mirror.TARGET_KEY, mirror.RECORD_KEY, mirror.TRUST_KEY, mirror.ADMISSION_PREFIX],
         "store file": [journal._name(7), snapshot.file_name(7)],
         "server file": [compatibility.MARKER, engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX, high_water_mark.NAME],
-        "role file": [dc.FILE, roles_ws_certificate.KEY_FILE, roles_ws_certificate.CERTIFICATE_FILE, role_runner.REMEMBERED],
+        "role file": [dc.FILE, roles_ws_certificate.KEY_FILE, roles_ws_certificate.CERTIFICATE_FILE,
+        role_runner.REMEMBERED],
         "node file": [spec.FILE, shell.PROCESS_FILE, orphans.RECORDS, orphans.MARK, orphans.ROLE_MARK],
         "socket": [layout.socket(one) for one in (shell.SOCKET, view_socket.SOCKET, control_socket.NAME)],
         "contexts variable": contexts.VARIABLE,
@@ -105,16 +107,17 @@ def _files() -> dict[str, Any]:
 def _store_keys() -> dict[str, Any]:
     """Keys in the store of MIC."""
     whole = [
-        one
-        for module in (state_keys, join_tokens, accounts)
-        for one in vars(module).values()
-        if isinstance(one, bytes)
+        one for module in (state_keys, join_tokens, accounts) for one in vars(module).values() if isinstance(one, bytes)
     ]
     made = (
-        state_keys.revision_record_key(7), state_keys.document_body_prefix("digest"), state_keys.admission(SERVER), state_keys.rollout(names.RolloutId("rollout")),
-        state_keys.last_seen_key("site"), state_keys.last_seen_key(""), state_keys.document(7), state_keys.draft("draft"), state_keys.draft_text("draft"),
-        state_keys.draft_body("draft"), state_keys.kv_lease(7), state_keys.kv_request("digest"), state_keys.member(SERVER), state_keys.encrypted_ca_keys_key(SERVER),
-        state_keys.audit(7), accounts.person_key("domain", "name"), accounts.token_key("id"), accounts.entities_prefix("domain"),
+        state_keys.revision_record_key(7), state_keys.document_body_prefix("digest"), state_keys.admission(SERVER),
+        state_keys.rollout(names.RolloutId("rollout")),
+        state_keys.last_seen_key("site"), state_keys.last_seen_key(""), state_keys.document(7),
+        state_keys.draft("draft"), state_keys.draft_text("draft"),
+        state_keys.draft_body("draft"), state_keys.kv_lease(7), state_keys.kv_request("digest"),
+        state_keys.member(SERVER), state_keys.encrypted_ca_keys_key(SERVER),
+        state_keys.audit(7), accounts.person_key("domain", "name"), accounts.token_key("id"),
+        accounts.entities_prefix("domain"),
     )  # fmt: skip
     return {
         "key": [one.decode() for one in whole],
@@ -142,7 +145,8 @@ def _etcd() -> dict[str, Any]:
 def _framing() -> dict[str, Any]:
     """Headers around payloads, and payloads that are compared as bytes."""
     kinds = (
-        records.HEADER, records.ENTRY, records.TRUNCATE, records.HARD_STATE, records.CHUNK, records.END, records.SNAPSHOT_INSTALLED,
+        records.HEADER, records.ENTRY, records.TRUNCATE, records.HARD_STATE, records.CHUNK, records.END,
+        records.SNAPSHOT_INSTALLED,
     )  # fmt: skip
     return {
         "journal record": records.encode(records.Record(records.ENTRY, 7, 8, b"payload"), 9, 10).hex(),
@@ -153,10 +157,19 @@ def _framing() -> dict[str, Any]:
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),
         "door preface": streams.JOIN.preface.decode(),
         "verb": sorted(
-            {operations.RAISE_BOOT.name, operations.RETRY.name, operations.CHECK.name, *(name for name, row in operations.TABLE.items() if row.handler is operations.HandlingComponent.COORDINATOR)}
+            {
+                operations.RAISE_BOOT.name,
+                operations.RETRY.name,
+                operations.CHECK.name,
+                *(
+                    name
+                    for name, row in operations.TABLE.items()
+                    if row.handler is operations.HandlingComponent.COORDINATOR
+                ),
+            }
         ),
         "canonical document": model.canonical(model.decode(_DOCUMENT)).decode(),
-    }  # fmt: skip
+    }
 
 
 _DOCUMENT = (
@@ -214,9 +227,7 @@ DECODED: dict[str, Callable[[bytes], bool]] = {
     "sealed file": lambda data: passphrases.decrypt(data, PASSWORD) == b"payload",
     "password hash": lambda data: passwords.matches(PASSWORD, data.decode(), passwords.Cost(64, 1)),
     "renewal request": lambda data: certificate_renewal.verify_request(CLUSTER, data).uses,
-    "server certificate": lambda data: (
-        certificates.verify_identity(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER)
-    ),
+    "server certificate": lambda data: certificates.verify_identity(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER),
     "body": lambda data: encoding.decode(data, None, 99 * len(BODY)) == 99 * BODY,
     "body delta": lambda data: encoding.decode(data, BODY, len(BODY) + 4) == BODY + b"more",
     "store pieces": lambda data: chunks.join([port.KeyValue(b"", data, 1, 1, 1)]) == BODY,

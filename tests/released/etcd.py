@@ -11,9 +11,7 @@ def installed() -> bool:
     return shutil.which("etcd") is not None and shutil.which("etcdctl") is not None
 
 
-def start(
-    running: system.System, address: str, snapshot: pathlib.Path | None = None
-) -> "subprocess.Popen[bytes]":
+def start(running: system.System, address: str, snapshot: pathlib.Path | None = None) -> "subprocess.Popen[bytes]":
     """Returns once it answers."""
     place = running.root / "etcd"
     client, peer = (f"http://{address}:{port}" for port in (2379, 2380))
@@ -22,9 +20,7 @@ def start(
     member += ["--initial-advertise-peer-urls", peer]
     if snapshot is not None:
         tool = shutil.which("etcdutl") or "etcdctl"
-        subprocess.run(
-            [tool, "snapshot", "restore", str(snapshot), *member], env=own, capture_output=True, check=True
-        )
+        subprocess.run([tool, "snapshot", "restore", str(snapshot), *member], env=own, capture_output=True, check=True)
     urls = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
     with (running.root / "logs" / "etcd.log").open("ab") as log:
         made = subprocess.Popen(

@@ -1,7 +1,8 @@
 """Runs a Python script many times from one process that has loaded its modules, each time in a forked child.
 
-Usage: `python fork_server.py SOCKET_FD SCRIPT MODULE...`. Each request is a line of JSON on the socket, answered with the exit
-code. It saves the start of the interpreter and the imports of every command, which is most of what a command costs.
+Usage: `python fork_server.py SOCKET_FD SCRIPT MODULE...`. Each request is a line of JSON on the socket, answered with
+the exit code. It saves the start of the interpreter and the imports of every command, which is most of what a command
+costs.
 """
 
 import contextlib
@@ -37,9 +38,7 @@ def become(fields: dict[str, object], script: str) -> None:
     os.chdir(str(fields["directory"]))
     os.environ.clear()
     os.environ.update(fields["environment"])  # type: ignore[arg-type,call-overload]
-    for number, (name, flags) in enumerate(
-        (("stdin", os.O_RDONLY), ("stdout", os.O_WRONLY), ("stderr", os.O_WRONLY))
-    ):
+    for number, (name, flags) in enumerate((("stdin", os.O_RDONLY), ("stdout", os.O_WRONLY), ("stderr", os.O_WRONLY))):
         os.dup2(os.open(str(fields[name]), flags), number)
     sys.argv = [script, *fields["words"]]  # type: ignore[misc]
 

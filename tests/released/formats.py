@@ -1,9 +1,9 @@
 """Compares the stored and sent formats of this checkout with those of every release.
 
 The record `formats` of a release never changes. Every line that was added later is recorded in a file in `additions/`,
-with the reason why it does not disturb a released program. `python -m tests.released.formats --add REASON` writes a new file
-with what is new in this checkout, so that two branches never edit the same one. `--freeze COMMIT` describes a new release,
-and folds the files that `additions/` had at that commit into the release's record `additions`.
+with the reason why it does not disturb a released program. `python -m tests.released.formats --add REASON` writes a new
+file with what is new in this checkout, so that two branches never edit the same one. `--freeze COMMIT` describes a new
+release, and folds the files that `additions/` had at that commit into the release's record `additions`.
 """
 
 import argparse
@@ -112,9 +112,7 @@ def _wider(new: str, old: str) -> bool:
         return True
     kind, _, default = old.partition(", default ")
     if default.startswith("[") and new.startswith(f"{kind}, default ["):
-        return new.startswith(
-            f"{old.removesuffix(']')},"
-        )  # an array-like struct has got more fields at its end
+        return new.startswith(f"{old.removesuffix(']')},")  # an array-like struct has got more fields at its end
     if not default.startswith("{") or not new.startswith(f"{kind}, default {{"):
         return False
     return contains(json.loads(new.partition(", default ")[2]), json.loads(default))
@@ -177,11 +175,7 @@ def _add(reason: str) -> None:
     before = {name: row["lines"] for name, row in old["types"].items()}
     found["fixed"], before["fixed"] = list(encodings.fixed()), list(old["fixed"])
     new = {
-        name: {
-            line: reason
-            for line in lines
-            if line not in before.get(name, ()) and line not in added.get(name, ())
-        }
+        name: {line: reason for line in lines if line not in before.get(name, ()) and line not in added.get(name, ())}
         for name, lines in found.items()
     }
     if any(new.values()):
@@ -205,9 +199,7 @@ def write(file: pathlib.Path, value: Any) -> None:
 def main() -> None:
     words = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     what = words.add_mutually_exclusive_group(required=True)
-    what.add_argument(
-        "--freeze", metavar="COMMIT", help="write the records `formats` and `additions` of a release"
-    )
+    what.add_argument("--freeze", metavar="COMMIT", help="write the records `formats` and `additions` of a release")
     what.add_argument("--add", metavar="REASON", help="record new lines in a file in additions/")
     given = words.parse_args()
     if given.freeze:

@@ -1,5 +1,5 @@
-"""Fills a system with every kind of object: revisions of every outcome, people, tokens, keys, leases, join lines, parked and
-expelled servers, rotated keys, and everything that is exported as a file.
+"""Fills a system with every kind of object: revisions of every outcome, people, tokens, keys, leases, join lines,
+parked and expelled servers, rotated keys, and everything that is exported as a file.
 """
 
 import base64
@@ -74,7 +74,9 @@ def revisions(made: maker.Maker) -> str:
 
 
 def latest(made: maker.Maker, override: str, *, large: bool) -> int:
-    """A program that ends at once, changes after it, a draft, a saved plan, and a prepared revision, which is returned."""
+    """A program that ends at once, changes after it, a draft, a saved plan, and a prepared revision, which
+    is returned.
+    """
     own = {"number": 8, "overrides": override}
     dying = "  dying: {type: process, separate: true, params: {command: [sh, -c, exit 3]}}\n"
     made.apply("dies", documents.full("dies", roles=dying, more=", dying", **own), codes=(5,))  # type: ignore[arg-type]
@@ -151,9 +153,7 @@ def rotate(made: maker.Maker) -> None:
     at = ("--dir", made.directory("c1"))
     for command in ("rotate-ca", "rotate-keys"):
         made.do("server", command, *at)
-        system.until(
-            lambda: made.do("server", "rotation", *at).out.count(" 1 trusted") == 2, f"the end of {command}"
-        )
+        system.until(lambda: made.do("server", "rotation", *at).out.count(" 1 trusted") == 2, f"the end of {command}")
 
 
 def join_lines(made: maker.Maker) -> Any:

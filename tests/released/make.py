@@ -1,7 +1,7 @@
 """Makes the fixtures of a release with its own program: `python -m tests.released.make TIERCAST FOLDER [NAME...]`.
 
-A fixture is the directory tree that the program left, packed as NAME.tar.gz, and NAME.json.xz with what must be found in it. Only
-the command line is used. Secrets in a fixture are valid for its own system alone.
+A fixture is the directory tree that the program left, packed as NAME.tar.gz, and NAME.json.xz with what must be found
+in it. Only the command line is used. Secrets in a fixture are valid for its own system alone.
 """
 
 import pathlib
@@ -17,13 +17,11 @@ from tests.released import check, documents, etcd, full_system, make_0_5, make_0
 
 ADA = {"ada": ["ada", "acme", "administrator", maker.PASSWORD]}
 TRIO = {"c1": "127.0.53.1", "c2": "127.0.53.2", "c3": "127.0.53.3"}
-SIX = {f"c{number}": f"127.0.54.{number}" for number in (1, 2, 3)} | {
-    f"n{n}": f"127.0.55.{n}" for n in (1, 2, 3)
-}
+SIX = {f"c{number}": f"127.0.54.{number}" for number in (1, 2, 3)} | {f"n{n}": f"127.0.55.{n}" for n in (1, 2, 3)}
 REPLACE = ['greeting: "', 'greeting: "checked ']
 
 
-# --- the fixtures ---------------------------------------------------------------------------------------------------------
+# --- the fixtures -----------------------------------------------------------------------------------------------------
 
 
 def first(made: maker.Maker) -> None:
@@ -107,9 +105,7 @@ def on_etcd(made: maker.Maker) -> None:
     text = made.do("show", "active", "--document").out
     described = ['"type": "master"', '"type": "master", "description": "checked"']
     for number in (2, 3):
-        made.apply(
-            f"etcd {number}", text.replace(described[0], described[1].replace("checked", f"number {number}"))
-        )
+        made.apply(f"etcd {number}", text.replace(described[0], described[1].replace("checked", f"number {number}")))
     paths = ", ".join(f'"p{number:05d}": "/srv/{"x" * 200}/{number:05d}"' for number in range(7000))
     made.apply("large", text.replace('"servers": {', f'"aliases": {{"paths": {{{paths}}}}}, "servers": {{'))
     made.converged(4)

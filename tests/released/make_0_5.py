@@ -54,9 +54,7 @@ def _protected(made: maker.Maker) -> None:
 
 
 def _send(made: maker.Maker, *entries: str) -> list[str]:
-    return [
-        made.do("kv", "send", "sales/", one, "--dir", made.directory("n1")).out.strip() for one in entries
-    ]
+    return [made.do("kv", "send", "sales/", one, "--dir", made.directory("n1")).out.strip() for one in entries]
 
 
 def _fail_job(made: maker.Maker, alerts: list[dict[str, Any]]) -> dict[str, Any]:

@@ -40,7 +40,7 @@ sites:
 roles:
   shop: {{like: shop}}
   signs: {{like: signs}}
-"""
+"""  # noqa: E501 verbatim text
 RECORDED_COMMANDS = ("history --app shop", "history --app signs", "artifact list")
 
 

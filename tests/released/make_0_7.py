@@ -16,7 +16,7 @@ applications:
         params:
           user: daemon
           command: [sh, -c, "echo {var:banner} $(id -un) $(grep NoNewPrivs /proc/self/status) >> lives; exec sleep 999999"]
-"""
+"""  # noqa: E501 verbatim text
 FIRST = f"""\
 schema: tiercast/2
 rollout: {{stage_time: 2s}}
@@ -84,9 +84,7 @@ def _queue_for_lock(builder: maker.Maker) -> dict[str, Any]:
 
 def _put_with_lease(builder: maker.Maker, name: str, ttl_s: float) -> Any:
     lease = check_0_7.post(builder, "leases", {"ttl_s": ttl_s})["lease"]
-    return check_0_7.post(builder, "put", {"key": f"presence/{name}", "value": name, "lease": lease})[
-        "revision"
-    ]
+    return check_0_7.post(builder, "put", {"key": f"presence/{name}", "value": name, "lease": lease})["revision"]
 
 
 def create_grants(builder: maker.Maker) -> None:
@@ -95,9 +93,7 @@ def create_grants(builder: maker.Maker) -> None:
     manifest["said"] = {"history --app signs": builder.ask("history", "--app", "signs")}
     manifest["found"] = builder.found()
     builder.do("audit", "--export", "audit.jsonl")
-    manifest["audit"] = [
-        json.loads(line) for line in (builder.root / "audit.jsonl").read_bytes().splitlines()
-    ]
+    manifest["audit"] = [json.loads(line) for line in (builder.root / "audit.jsonl").read_bytes().splitlines()]
     manifest["short_revision"] = _put_with_lease(builder, "short", SHORT_TTL_S)
     builder.kill(*SERVERS)
     make_0_5.forget_this_machine(builder.root)

@@ -83,9 +83,7 @@ class Maker(system.System):
             f"{path.parent.parent.parent.name}/{path.parent.name}": path.read_text().count("started")
             for path in sorted(self.root.glob("*/nodes/*/starts"))
         }
-        sockets = [
-            str(one.relative_to(self.root)) for one in sorted(self.root.glob("*/run/*")) if one.is_socket()
-        ]
+        sockets = [str(one.relative_to(self.root)) for one in sorted(self.root.glob("*/run/*")) if one.is_socket()]
         made_by = self.ask("version")
         whole = {
             "name": name,
@@ -96,9 +94,7 @@ class Maker(system.System):
             "sockets": sockets,
         }
         for spec in self.root.glob("*/nodes/*/node.json"):  # written again at every start
-            spec.write_text(
-                spec.read_text("utf-8").replace(str(self.root), "/srv/tiercast"), encoding="utf-8"
-            )
+            spec.write_text(spec.read_text("utf-8").replace(str(self.root), "/srv/tiercast"), encoding="utf-8")
         with tarfile.open(self.out / f"{name}.tar.gz", "w:gz", compresslevel=9) as packed:
             for entry in (*servers, "files", "contexts.yaml"):
                 if (self.root / entry).exists():

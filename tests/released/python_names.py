@@ -1,10 +1,10 @@
 """Checks that the modules, classes and functions of the releases can still be imported and called.
 
-`documented.txt` in the folder of a release lists what the release offered to programs. `--freeze COMMIT` writes that file
-from the public modules. The releases up to 0.5.0 also keep their internals: `modules.txt` lists the modules, the record `names`
-the classes and functions of each module, and `signatures.txt` the signatures that no earlier release had.
-`retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted, and `changed_signatures.txt` the internal signatures
-that releases up to 0.5.0 changed. These two lists never grow.
+`documented.txt` in the folder of a release lists what the release offered to programs. `--freeze COMMIT` writes that
+file from the public modules. The releases up to 0.5.0 also keep their internals: `modules.txt` lists the modules, the
+record `names` the classes and functions of each module, and `signatures.txt` the signatures that no earlier release
+had. `retired.json` lists the internal names that 0.3.0 and 0.4.0 deleted, and `changed_signatures.txt` the internal
+signatures that releases up to 0.5.0 changed. These two lists never grow.
 """
 
 import argparse

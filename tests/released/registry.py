@@ -1,7 +1,7 @@
 """Every stored or sent format: a name that never changes, and the type that decodes it.
 
-A release's record `formats` refers to the names, so classes and modules may be renamed and moved. A test fails where a type is encoded or
-decoded and not listed here.
+A release's record `formats` refers to the names, so classes and modules may be renamed and moved. A test fails where a
+type is encoded or decoded and not listed here.
 """
 
 import importlib.metadata
@@ -140,9 +140,7 @@ def formats() -> Iterator[Format]:
     yield from _tagged("artifact message", artifact_messages.Request | artifact_messages.Response)
     yield from (Format(name, type_) for name, type_ in _MSGPACK.items())
     yield from (Format(name, type_, "json") for name, type_ in _JSON.items())
-    yield from (
-        Format(name, type_, "json", decoded=False, extensible=True) for name, type_ in _RESPONSES.items()
-    )
+    yield from (Format(name, type_, "json", decoded=False, extensible=True) for name, type_ in _RESPONSES.items())
     for route in routes.ROUTES:
         yield Format(f"request {route.verb.value}", route.request, "json")
         yield Format(f"body of {route.method} {route.path}", route.body_type or route.request, "json")

@@ -21,9 +21,7 @@ class Release(NamedTuple):
         return self.folder / f"{name}{records.SUFFIX}"
 
     def record_names(self) -> list[str]:
-        return sorted(
-            path.name.removesuffix(records.SUFFIX) for path in self.folder.glob(f"*{records.SUFFIX}")
-        )
+        return sorted(path.name.removesuffix(records.SUFFIX) for path in self.folder.glob(f"*{records.SUFFIX}"))
 
     def read(self, name: str) -> Any:
         """Return the decoded content of a record."""

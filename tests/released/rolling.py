@@ -1,9 +1,10 @@
-"""Upgrades a running system server by server: `python -m tests.released.rolling OLD NEW [--adopt] [--back] [--order n3,c1]`.
+"""Upgrades a running system server by server: `python -m tests.released.rolling OLD NEW [--adopt] [--back] [--order
+n3,c1]`.
 
-OLD and NEW are two programs, for example of `tests.support.released_program` and `.venv/bin/tiercast`. The fixture `six` runs with
-OLD: two sites of three servers, three MICs, two ICs each site. After each server the system must converge, take a change by
-either command line, answer at both web roles, and pass a revocation on. `--adopt` restarts ServerShells alone, and brings the
-nodes to the new program with `server refresh`. Exit 0 if everything held.
+OLD and NEW are two programs, for example of `tests.support.released_program` and `.venv/bin/tiercast`. The fixture
+`six` runs with OLD: two sites of three servers, three MICs, two ICs each site. After each server the system must
+converge, take a change by either command line, answer at both web roles, and pass a revocation on. `--adopt` restarts
+ServerShells alone, and brings the nodes to the new program with `server refresh`. Exit 0 if everything held.
 """
 
 import argparse
@@ -67,9 +68,7 @@ class Rolling:
         if adopt and program == self.programs["new"]:
             self.system.do("server", "refresh", "--dir", self.system.directory(server), program=program)
         self.system.converged(None, WITHIN_S)
-        expected = {
-            name: count + (not adopt and name.startswith(f"{server}/")) for name, count in before.items()
-        }
+        expected = {name: count + (not adopt and name.startswith(f"{server}/")) for name, count in before.items()}
         if self.starts() != expected:
             raise system.WrongError(f"programs were restarted (got {self.starts()}, have {expected})")
 

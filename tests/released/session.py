@@ -1,10 +1,11 @@
-"""Replays a session of a release with another program: `python -m tests.released.session TIERCAST VERSION [--states] [--record]`.
+"""Replays a session of a release with another program: `python -m tests.released.session TIERCAST VERSION [--states]
+[--record]`.
 
 There are two sessions: ordinary use (the release's record `session`), and with `--states` the troubled states
-(the record `states`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the compatibility mode by
-itself. The others start on a new system, which is put into mode 0.2 for that release. The command prints every difference from the
-recording that `upgrade_notes` does not name, and exits with 1 if there is any. With `--record`, TIERCAST must be the released
-program, and the file is written.
+(the record `states`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the
+compatibility mode by itself. The others start on a new system, which is put into mode 0.2 for that release. The command
+prints every difference from the recording that `upgrade_notes` does not name, and exits with 1 if there is any. With
+`--record`, TIERCAST must be the released program, and the file is written.
 """
 
 import argparse
@@ -35,9 +36,7 @@ GROWING = ("findings", "errors", "notes")
 
 
 @contextlib.contextmanager
-def _system(
-    program: str, release: releases.Release, *, is_recording: bool
-) -> Iterator[tuple[system.System, str]]:
+def _system(program: str, release: releases.Release, *, is_recording: bool) -> Iterator[tuple[system.System, str]]:
     """Run a system of one server, and yield it with the address of the server."""
     address = releases.V0_1.read("first")["servers"]["c1"]
     with (
@@ -51,9 +50,7 @@ def _system(
             running.do("server", "init", "--dir", running.directory("c1"), *names)
         running.start("c1", address)
         system.until(lambda: running.run("status").code != 8, "the API responds")
-        check_0_1.log_in_within(
-            lambda: running.do("login", "ada", "--password-stdin", given="the first login\n")
-        )
+        check_0_1.log_in_within(lambda: running.do("login", "ada", "--password-stdin", given="the first login\n"))
         running.converged()
         if release == releases.V0_2 and not is_recording:
             running.do("compat", "0.2", "-y")
@@ -72,9 +69,7 @@ def play(program: str, release: releases.Release, *, is_recording: bool) -> dict
         return player.steps
 
 
-def play_states(
-    program: str, release: releases.Release, chapters: int | None, *, is_recording: bool
-) -> dict[str, Any]:
+def play_states(program: str, release: releases.Release, chapters: int | None, *, is_recording: bool) -> dict[str, Any]:
     """Return the results of the session in troubled states, or of its first chapters."""
     with _system(program, release, is_recording=is_recording) as (running, address):
         player = session_player.Player(running, address, session_player.values)

@@ -1,7 +1,8 @@
-"""Runs the steps of a session and records what a script can rely on: exit codes, machine-readable output, and what programs find.
+"""Runs the steps of a session and records what a script can rely on: exit codes, machine-readable output, and what
+programs find.
 
-Prose is never recorded. Of JSON, `essence` keeps the values of the fields in `STABLE`, and `values` keeps all values except
-those in `VOLATILE`. Of every other field, only its presence is recorded.
+Prose is never recorded. Of JSON, `essence` keeps the values of the fields in `STABLE`, and `values` keeps all values
+except those in `VOLATILE`. Of every other field, only its presence is recorded.
 """
 
 import json
@@ -16,19 +17,21 @@ from tests.released import system
 PRESENT = "<present>"
 STABLE = frozenset(
     """
-    action address author code count coordinator deleted domain domains encoding fqdn health key kind left_out level master more
-    name node ok op password role rule same server severity site state status succeeded sync total ttl_s type unchanged valid
-    value verdict version base asked ready reachable
+    action address author code count coordinator deleted domain domains encoding fqdn health key kind left_out level
+    master more name node ok op password role rule same server severity site state status succeeded sync total ttl_s
+    type unchanged valid value verdict version base asked ready reachable
     """.split()  # noqa: SIM905 a list would take a line for each word
 )
 OPAQUE = frozenset({"plan", "difference", "counts", "params", "warnings", "contexts", "programs"})
-"""The content of these fields is prose, or depends on timing or the version. The surface check covers their structure."""
+"""The content of these fields is prose, or depends on timing or the version. The surface check covers their
+structure.
+"""
 VOLATILE = frozenset(
     """
     index digest base_digest id rollout request_id traceparent trace issued started begun until since_s age_s elapsed_s
-    converged_after_ms size_bytes program reason detail hint text plan_text message changed title waiting_for programs warnings
-    now os kernel uptime_s cpus load memory_bytes memory_available_bytes disks received clock_offset_s clock_error_s
-    since certificate_until
+    converged_after_ms size_bytes program reason detail hint text plan_text message changed title waiting_for programs
+    warnings now os kernel uptime_s cpus load memory_bytes memory_available_bytes disks received clock_offset_s
+    clock_error_s since certificate_until
     """.split()  # noqa: SIM905 as above
 )
 """These fields hold times, random values, measurements of the machine, the version of the program or prose."""
@@ -106,9 +109,7 @@ class Player:
         request = urllib.request.Request(f"https://{self.address}:8443{path}", data, headers, method=method)
         tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=context["ca"]))
         try:
-            response = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(
-                request, timeout=60
-            )
+            response = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(request, timeout=60)
         except urllib.error.HTTPError as error:
             response = error
         with response:

@@ -69,7 +69,7 @@ def documents(player: session_player.Player) -> None:
         plan wrong.json | apply wrong.json -y | apply base.json | apply --no-such-option | no-such-command
         plan base.json -o json | apply base.json --dry-run -o json | upload base.json -o json | apply base.json -y -o json
         plan base.json --detailed-exitcode | history --drafts -o json | show 99 | describe nobody
-    """)
+    """)  # noqa: E501 verbatim text
 
 
 def programs(player: session_player.Player) -> None:
@@ -110,7 +110,7 @@ def keys(player: session_player.Player) -> None:
         kv get app/ --prefix --limit 1 -o json | kv get nothing -o value | kv get nothing/ --prefix -o json | kv get
         kv txn txn.json -o json | kv txn txn.json -o json | kv del lock -o json | kv del lock -o json | kv usage -o json
         kv lease grant 10m -o json | kv lease list -o json | kv put held x --lease 999999 | kv del app/ --prefix -y -o json
-    """)
+    """)  # noqa: E501 verbatim text
 
 
 def accounts(player: session_player.Player) -> None:
@@ -176,9 +176,7 @@ def sites(player: session_player.Player) -> None:
     player.command("apply one-site.json -y", environment={"TIERCAST_ALLOW_REMOVALS": "100"})
     player.command("apply two-sites.json -y")
     script = {"command": ["sh", "{files}/web.js"], "files": {"web.js": "server.listen({port:PORT});\n"}}
-    (player.system.root / "javascript.json").write_text(
-        json.dumps(document(player.address, web={"params": script}))
-    )
+    (player.system.root / "javascript.json").write_text(json.dumps(document(player.address, web={"params": script})))
     player.command("validate javascript.json")
     player.command("rollback -y", name="rollback of the revision that opened a site")
 

@@ -1,7 +1,8 @@
 """A scripted session in the states that a quiet system never shows: empty, in progress, paused, failed and offline.
 
-The system has a head office (`c1`, with the program `a`) and one branch (`n1`, with the program `b`). Each program notes
-its starts in a file. Every chapter begins and ends with all servers ready on the document in which both say `calm`.
+The system has a head office (`c1`, with the program `a`) and one branch (`n1`, with the program `b`). Each program
+notes its starts in a file. Every chapter begins and ends with all servers ready on the document in which both say
+`calm`.
 """
 
 from collections.abc import Callable
@@ -52,9 +53,7 @@ class Script:
             "environment": {"OUT": str(self.system.root)},
             "ready": {"after": "1s"} if word == "broken" else ready,
         }
-        programs = {
-            role: {"params": {"command": ["sh", "-c", PROGRAM, role, word], **shared}} for role in "ab"
-        }
+        programs = {role: {"params": {"command": ["sh", "-c", PROGRAM, role, word], **shared}} for role in "ab"}
         whole = session_script.document(self.player.address, **programs)
         whole["domains"]["branch"] = {"fqdn": "branch.acme.example"}
         whole["sites"]["north"] = {"type": "communication", "domains": ["branch"]}
@@ -100,7 +99,7 @@ class Script:
             history -o json | history --drafts -o json | roles -o json | rollback -y | apply --prepared -y | apply --withdraw -y
             kv get a/ --prefix -o json | kv del a/ --prefix -y -o json | kv lease list -o json | token list -o json
             status --exit-code | status --not-converged -o json | status --site nowhere | servers --not-converged -o json
-        """)
+        """)  # noqa: E501 verbatim text
         self.since_0_2("""
             rollout show | rollout status --exit-code | rollout pause | rollout resume | rollout retry | migration show
             migration resume | confirm | logs x* | restart x* | switchover none -y | thaw
@@ -133,12 +132,8 @@ class Script:
             return
         self.document("new", "new")
         self.document("other", "other")
-        self.player.commands(
-            f"apply new.json -y {STAGED} | {STATUS_COMMANDS} | status -o json | servers -o json"
-        )
-        self.player.commands(
-            "apply other.json -y | apply other.json --dry-run | rollout pause | rollout retry"
-        )
+        self.player.commands(f"apply new.json -y {STAGED} | {STATUS_COMMANDS} | status -o json | servers -o json")
+        self.player.commands("apply other.json -y | apply other.json --dry-run | rollout pause | rollout retry")
         self.effects("programs during the pause")
         self.player.command("rollout resume")
         self.started("new", "a")
@@ -150,9 +145,7 @@ class Script:
     def failed(self) -> None:
         self.document("missing", roles=self._with_command(["no-such-program"]))
         self.player.command("apply missing.json -y")
-        system.until(
-            lambda: self.system.ask("sites")[-1]["sync"] not in {"converged", "applying"}, "n1 has failed"
-        )
+        system.until(lambda: self.system.ask("sites")[-1]["sync"] not in {"converged", "applying"}, "n1 has failed")
         self.player.commands("status --exit-code | servers -o json | roles -o json")
         self.since_0_2("rollout status --exit-code | rollout retry")
         self.player.commands("rollback -y -o json | status --exit-code")
@@ -198,9 +191,7 @@ class Script:
             return
         self.document("broken", "broken")
         self.player.commands("apply broken.json -y --stages server:n1,rest")
-        self.player.commands(
-            "rollout status --exit-code | rollout resume | rollout abort -o json | rollout abort"
-        )
+        self.player.commands("rollout status --exit-code | rollout resume | rollout abort -o json | rollout abort")
         self.started("calm", "b")
         self.system.converged()
         self.player.commands(STATUS_COMMANDS)
@@ -211,9 +202,7 @@ class Script:
         if self.is_first:
             return
         self.document("trial", "trial", rollout={"stages": ["server:n1"], "stage_time": "1s"})
-        self.player.commands(
-            "apply trial.json -y --confirm 10m | status --exit-code | rollout status --exit-code"
-        )
+        self.player.commands("apply trial.json -y --confirm 10m | status --exit-code | rollout status --exit-code")
         self.effects("programs before the confirmation")
         self.player.commands("confirm | confirm")
         self.calm()
@@ -224,9 +213,7 @@ class Script:
         self.document("moved", branch=MOVED)
         self.player.command("apply moved.json -y --step 1")
         self.system.converged()
-        self.player.commands(
-            "status --exit-code | rollout status --exit-code | migration show -o json | rollout abort"
-        )
+        self.player.commands("status --exit-code | rollout status --exit-code | migration show -o json | rollout abort")
         self.calm()
 
     def switchover(self) -> None:
@@ -252,6 +239,4 @@ class Script:
 
 
 def _without_crash_loops(words: list[str]) -> list[str]:
-    return [
-        word for index, word in enumerate(words) if word != "broken" or words[index - 1 : index] != [word]
-    ]
+    return [word for index, word in enumerate(words) if word != "broken" or words[index - 1 : index] != [word]]

@@ -1,4 +1,6 @@
-"""Continues the session of 0.1.0: the administrator turns the compatibility mode off, then removes one of two neighbours."""
+"""Continues the session of 0.1.0: the administrator turns the compatibility mode off, then removes one of two
+neighbours.
+"""
 
 import json
 from typing import Any

@@ -1,8 +1,8 @@
 """Describes the signatures of public functions, classes and methods, and binds the calls that a signature allowed.
 
 A signature is a list of parameters. `=` marks a default, `:` a keyword-only parameter and `/` a positional-only one.
-As a script, the module prints the names and signatures that the given modules offer. It runs on the code of a release, so it
-must import only the standard library.
+As a script, the module prints the names and signatures that the given modules offer. It runs on the code of a release,
+so it must import only the standard library.
 """
 
 import contextlib
@@ -39,9 +39,7 @@ def _calls(released: list[str]) -> Iterator[tuple[list[str], dict[str, str]]]:
     named = [one for one in released if one[0] != "*"]
     for given in ([one.rstrip("=") for one in named], [one for one in named if one[-1] != "="]):
         positional = [one for one in given if one[0] != ":"]
-        unnamed = max(
-            (n + 1 for n, one in enumerate(positional) if one[0] in "/_" or one == "self"), default=0
-        )
+        unnamed = max((n + 1 for n, one in enumerate(positional) if one[0] in "/_" or one == "self"), default=0)
         for count in (len(positional), unnamed):
             keywords = [one.lstrip(":") for one in given if one not in positional[:count]]
             yield positional[:count], {name: name for name in keywords}
@@ -127,9 +125,7 @@ def _describe_modules(module_names: list[str]) -> Iterator[str]:
     exported_paths = {path for path, _ in pending}
     seen = {value for _, value in pending if inspect.isclass(value)}
     for path, value in pending:
-        members = (
-            {name: getattr(value, name) for name in _list_members(value)} if _is_own_class(value) else {}
-        )
+        members = {name: getattr(value, name) for name in _list_members(value)} if _is_own_class(value) else {}
         yield _describe(path, value) if path in exported_paths else path
         yield from (_describe(f"{path}.{name}", member) for name, member in members.items())
         for exposed in (found for one in (value, *members.values()) for found in _find_exposed_classes(one)):

@@ -1,9 +1,10 @@
-"""What callers of a program rely on: `python -m tests.released.surface TIERCAST OUT.json`, or `--compare OLD.json NEW.json`.
+"""What callers of a program rely on: `python -m tests.released.surface TIERCAST OUT.json`, or `--compare OLD.json
+NEW.json`.
 
-The file holds what `surface_static` finds, the schema of the configuration document, and from a running system the keys of every
-answer with `-o json`, the names of metrics, and the keys of the view socket. The system is the fixture `full`, which is checked as
-well. The comparison prints what was removed or changed so
-that a caller breaks, and exits with 1 if there is any; additions are compatible. A file whose name ends in `.xz` is compressed.
+The file holds what `surface_static` finds, the schema of the configuration document, and from a running system the keys
+of every answer with `-o json`, the names of metrics, and the keys of the view socket. The system is the fixture `full`,
+which is checked as well. The comparison prints what was removed or changed so that a caller breaks, and exits with 1 if
+there is any; additions are compatible. A file whose name ends in `.xz` is compressed.
 """
 
 import json
@@ -30,7 +31,7 @@ server expel name1 -y | server status --dir c2 | server check --dir y3 --address
 kv put a b | kv get a | kv get app/ --prefix | kv usage | kv lease grant 30s | kv lease list | kv del a | kv txn txn.json
 apply changed.yaml --dry-run | apply --prepare changed.yaml -y | apply --withdraw -y | apply changed.yaml -y
 rollback --dry-run | rollback -y
-"""
+"""  # noqa: E501 verbatim text
 """`events`, `watch` and `kv watch` do not end; OpenAPI describes what they print."""
 MAPS = {"counts", "labels", "former", "programs"}
 """Maps whose keys are data."""

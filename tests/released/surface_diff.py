@@ -63,7 +63,7 @@ def _unknown(path: str, new: Mapping[str, list[str]]) -> bool:
     return False
 
 
-# --- the command line -----------------------------------------------------------------------------------------------------
+# --- the command line -------------------------------------------------------------------------------------------------
 
 
 def _commands(old: Surface, new: Surface, where: str) -> Iterator[str]:
@@ -103,11 +103,12 @@ def _option(one: Surface, others: list[Surface], where: str) -> Iterator[str]:
             yield from _removed(one.get("choices", ()), other["choices"], f"{where}: {name}")
 
 
-# --- schemas --------------------------------------------------------------------------------------------------------------
+# --- schemas ----------------------------------------------------------------------------------------------------------
 
 REQUEST, ANSWER, STORED = "request", "answer", "stored"
-"""Who writes a value and who reads it. A caller writes a request, so it may not need more than before; it reads an answer, so
-nothing may be missing there; a stored value is read years later, so that defaults stay as well."""
+"""Who writes a value and who reads it. A caller writes a request, so it may not need more than before; it reads an
+answer, so nothing may be missing there; a stored value is read years later, so that defaults stay as well.
+"""
 
 
 class _Schemas:
@@ -137,21 +138,14 @@ class _Schemas:
 
     def _operation(self, one: Surface, other: Surface, where: str) -> Iterator[str]:
         before, now = (
-            {
-                (given["name"], given["in"]): given.get("required", False)
-                for given in side.get("parameters", ())
-            }
+            {(given["name"], given["in"]): given.get("required", False) for given in side.get("parameters", ())}
             for side in (one, other)
         )
-        yield from (
-            f"{where}: the parameter {name} is removed" for name, place in before if (name, place) not in now
-        )
+        yield from (f"{where}: the parameter {name} is removed" for name, place in before if (name, place) not in now)
         yield from (
             f"{where}: the parameter {key[0]} is new and required"
             for key, required in now.items()
-            if required
-            and key not in before
-            and key[1] != "path"  # an unchanged path always had its parameters
+            if required and key not in before and key[1] != "path"  # an unchanged path always had its parameters
         )
         good = (status for status in one["responses"] if status.startswith("2"))
         yield from _removed(good, other["responses"], f"{where}: the status")
@@ -165,13 +159,9 @@ class _Schemas:
             given = other["responses"].get(status, {}).get("content", {})
             for kind, content in answer.get("content", {}).items():
                 if kind in given:
-                    yield from self._schema(
-                        content["schema"], given[kind]["schema"], f"{where} {status}", ANSWER
-                    )
+                    yield from self._schema(content["schema"], given[kind]["schema"], f"{where} {status}", ANSWER)
 
-    def _schema(
-        self, one: Surface, other: Surface, where: str, use: str, above: tuple[str, ...] = ()
-    ) -> Iterator[str]:
+    def _schema(self, one: Surface, other: Surface, where: str, use: str, above: tuple[str, ...] = ()) -> Iterator[str]:
         reference = one.get("$ref", "")
         if reference and reference in above:
             return
@@ -196,10 +186,10 @@ class _Schemas:
         for number, pair in enumerate(self._paired_alternatives(one, other, use)):
             yield from self._schema(*pair, f"{where}|{number}", use, above)
 
-    def _paired_alternatives(
-        self, one: Surface, other: Surface, use: str
-    ) -> Iterator[tuple[Surface, Surface]]:
-        """An alternative of a new type accepts more than before, wherever it is listed. In a response, it is a change."""
+    def _paired_alternatives(self, one: Surface, other: Surface, use: str) -> Iterator[tuple[Surface, Surface]]:
+        """An alternative of a new type accepts more than before, wherever it is listed. In a response, it
+        is a change.
+        """
         old, new = one.get("anyOf", ()), other.get("anyOf", ())
         kinds = {_type(_followed(self._old, member)) for member in old}
         kept = [member for member in new if _type(_followed(self._new, member)) in kinds]
@@ -219,9 +209,7 @@ def _fields(one: Surface, other: Surface, where: str, use: str) -> Iterator[str]
         yield from (f"{where}.{name} may be missing" for name in sorted(needed - needed_now) if name in now)
     else:
         yield from (f"{where}.{name} is required" for name in sorted(needed_now - needed))
-        yield from _removed(
-            map(str, one.get("enum", ())), map(str, other.get("enum", one.get("enum", ()))), where
-        )
+        yield from _removed(map(str, one.get("enum", ())), map(str, other.get("enum", one.get("enum", ()))), where)
     if use == STORED and "default" in one and one["default"] != other.get("default"):
         yield f"{where}: the default is {other.get('default')!r} (was {one['default']!r})"
 
@@ -232,7 +220,7 @@ def _followed(whole: Surface, schema: Surface) -> Surface:
     return found
 
 
-# --- the contract of roles ------------------------------------------------------------------------------------------------
+# --- the contract of roles --------------------------------------------------------------------------------------------
 
 
 def _contract(name: str, one: Surface, other: Surface | None, where: str) -> Iterator[str]:
@@ -252,8 +240,6 @@ def _contract(name: str, one: Surface, other: Surface | None, where: str) -> Ite
     if name in CONSTRUCTED:
         if list(now)[: len(before)] != list(before):
             yield f"{where}: the order of its fields is another"
-        yield from (
-            f"{where}.{field} is new and required" for field in now if now[field][2] and field not in before
-        )
+        yield from (f"{where}.{field} is new and required" for field in now if now[field][2] and field not in before)
     if one.get("value") != other.get("value"):
         yield f"{where} is {other.get('value')} (was {one.get('value')})"

@@ -1,6 +1,7 @@
 """What an installed program declares to its callers, as JSON. Run by the Python of that program, without arguments.
 
-Commands with options and arguments, the OpenAPI document, exit codes, the contract of roles, entry points, environment variables.
+Commands with options and arguments, the OpenAPI document, exit codes, the contract of roles, entry points, environment
+variables.
 """
 
 import enum
@@ -26,9 +27,7 @@ GROUPS = ("nodeagent.roles", "tiercast.commands", "tiercast.server")
 
 
 def command(found: click.Command, context: click.Context | None) -> dict[str, Any]:
-    made: dict[str, Any] = {
-        "parameters": [parameter(one) for one in found.params if "--help" not in one.opts]
-    }
+    made: dict[str, Any] = {"parameters": [parameter(one) for one in found.params if "--help" not in one.opts]}
     if isinstance(found, click.Group):
         inner = click.Context(found, info_name=found.name, parent=context)
         named = {name: found.get_command(inner, name) for name in found.list_commands(inner)}
@@ -57,13 +56,9 @@ def member(found: Any) -> dict[str, Any]:
     if isinstance(found, type) and issubclass(found, enum.Enum):
         return {"enumeration": {one.name: one.value for one in found}}
     if isinstance(found, type) and issubclass(found, msgspec.Struct):
-        return {
-            "fields": [[one.name, named(one.type), one.required] for one in msgspec.structs.fields(found)]
-        }
+        return {"fields": [[one.name, named(one.type), one.required] for one in msgspec.structs.fields(found)]}
     if isinstance(found, type):
-        methods = {
-            name: one for name, one in vars(found).items() if inspect.isfunction(one) and name[0] != "_"
-        }
+        methods = {name: one for name, one in vars(found).items() if inspect.isfunction(one) and name[0] != "_"}
         return {"methods": {name: str(inspect.signature(one)) for name, one in methods.items()}}
     return {"value": named(found)}
 
@@ -72,35 +67,21 @@ def named(found: Any) -> str:
     """A type or value as text, without addresses in memory, and with the members of a set in order."""
     if isinstance(found, set | frozenset):
         return f"set of {sorted(map(str, found))}"
-    return (
-        re.sub(r"0x[0-9a-f]+", "", str(found))
-        .replace("typing.", "")
-        .replace("<class '", "")
-        .replace("'>", "")
-    )
+    return re.sub(r"0x[0-9a-f]+", "", str(found)).replace("typing.", "").replace("<class '", "").replace("'>", "")
 
 
 def module(name: str) -> dict[str, Any]:
     own = vars(importlib.import_module(name)).items()
-    public = {
-        key: one
-        for key, one in own
-        if key[0] != "_" and not inspect.ismodule(one) and not hasattr(typing, key)
-    }
+    public = {key: one for key, one in own if key[0] != "_" and not inspect.ismodule(one) and not hasattr(typing, key)}
     return {
-        key: member(one)
-        for key, one in public.items()
-        if getattr(one, "__module__", name) in {name, "typing", "types"}
+        key: member(one) for key, one in public.items() if getattr(one, "__module__", name) in {name, "typing", "types"}
     }
 
 
 def environment() -> list[str]:
     """Variables that the program reads."""
     fields = "\n".join(settings.PREFIX + one.upper() for one in settings.Settings.__struct_fields__)
-    roots = [
-        pathlib.Path(str(importlib.import_module(one).__file__)).parent
-        for one in ("coordinator", "nodeagent")
-    ]
+    roots = [pathlib.Path(str(importlib.import_module(one).__file__)).parent for one in ("coordinator", "nodeagent")]
     texts = [file.read_text(encoding="utf-8") for root in roots for file in sorted(root.rglob("*.py"))]
     return sorted(set(re.findall(r"TIERCAST_[A-Z]+(?:_[A-Z]+)*", "\n".join((fields, *texts)))))
 
@@ -116,8 +97,7 @@ def main() -> None:
         "http": {key: row.status for key, row in statuses.BY_CODE.items()},
         "contract": {name: module(name) for name in CONTRACT},
         "entry_points": {
-            group: sorted(one.name for one in importlib.metadata.entry_points(group=group))
-            for group in GROUPS
+            group: sorted(one.name for one in importlib.metadata.entry_points(group=group)) for group in GROUPS
         },
         "environment": environment(),
     }

@@ -1,8 +1,8 @@
 """Servers of one system as processes below one directory, controlled by the command line of an installed `tiercast`.
 
-Of the product it uses the program alone, and besides the standard library. Every server has loopback addresses of its own. Every
-process started here, directly or not, has the directory in its environment, command line or working directory, and `end`
-kills all of them.
+Of the product it uses the program alone, and besides the standard library. Every server has loopback addresses of its
+own. Every process started here, directly or not, has the directory in its environment, command line or working
+directory, and `end` kills all of them.
 """
 
 import contextlib
@@ -117,9 +117,7 @@ class Commands:
                 **{name: str(file) for name, file in streams.items()},
             }
             code = self._send_request(request)
-            out, stderr = (
-                streams[name].read_text(encoding="utf-8", errors="replace") for name in ("stdout", "stderr")
-            )
+            out, stderr = (streams[name].read_text(encoding="utf-8", errors="replace") for name in ("stdout", "stderr"))
         return Ran(reported, code, out, stderr)
 
     def _send_request(self, fields: dict[str, Any]) -> int:
@@ -283,7 +281,7 @@ class System:
         sweep(self.root)
 
 
-# --- processes ------------------------------------------------------------------------------------------------------------
+# --- processes --------------------------------------------------------------------------------------------------------
 
 
 def belonging(directory: pathlib.Path) -> list[int]:
@@ -347,8 +345,6 @@ def problems(root: pathlib.Path, most: int = 5) -> list[str]:
                 continue
             if isinstance(response, dict) and response.get("level") in {"warning", "error"}:
                 facts = {key: response[key] for key in response if key not in hidden}
-                reply = (
-                    f"{response.get('log')}: {response.get('event')} {json.dumps(facts, ensure_ascii=False)}"
-                )
+                reply = f"{response.get('log')}: {response.get('event')} {json.dumps(facts, ensure_ascii=False)}"
                 seen.setdefault(reply[:400], where)
     return [f"{where}: {what}" for what, where in list(seen.items())[:most]]

@@ -1,4 +1,6 @@
-"""Generated documents compile as they did with 0.3.0, 0.4.0 and 0.5.0, except for the corrections that the manual names."""
+"""Generated documents compile as they did with 0.3.0, 0.4.0 and 0.5.0, except for the corrections that the manual
+names.
+"""
 
 import json
 import random
@@ -39,17 +41,13 @@ class Correction(NamedTuple):
 
 
 CORRECTIONS_OF_0_4 = (
-    Correction(
-        "only a macro", lambda case: case.layout == "definition", lambda text: text.removeprefix("\n")
-    ),
+    Correction("only a macro", lambda case: case.layout == "definition", lambda text: text.removeprefix("\n")),
     Correction(
         "repeats the indentation",
         lambda case: case.layout == "tag before text",
         lambda text: text.replace("\n- ", "\n  - "),
     ),
-    Correction(
-        "plus sign", lambda case: "tojson" in case.expression and "x: +4930123" in case.variables, None
-    ),
+    Correction("plus sign", lambda case: "tojson" in case.expression and "x: +4930123" in case.variables, None),
     Correction("int(base=8)", lambda case: "base" in case.expression and "spelled" in case.kinds, None),
     Correction(
         "different versions",

@@ -18,9 +18,7 @@ def files(place: pathlib.Path) -> dict[str, bytes]:
     return {name: data for name, data in found.items() if name != "lock"}
 
 
-@pytest.mark.parametrize(
-    ("name", "data"), [("ledger/head", ledger._add_checksum(NEXT)), ("identity/current", NEXT)]
-)
+@pytest.mark.parametrize(("name", "data"), [("ledger/head", ledger._add_checksum(NEXT)), ("identity/current", NEXT)])
 def test_a_server_with_newer_data_does_not_start(name: str, data: bytes, tmp_path: pathlib.Path) -> None:
     check.unpack("first", tmp_path)
     server = tmp_path / "c1"

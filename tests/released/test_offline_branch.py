@@ -87,9 +87,7 @@ def install(running, server, earlier, *setup):
         [release_builds.PYTHON, earlier, "--prefix", prefix, "--dir", prefix], check=True, capture_output=True
     )
     running.programs[server] = str(prefix / "bin" / "tiercast")
-    assert (
-        running.background("setup", server, "server", *setup, "--dir", running.directory(server)).wait() == 0
-    )
+    assert running.background("setup", server, "server", *setup, "--dir", running.directory(server)).wait() == 0
     running.start(server, ADDRESSES[server])
 
 

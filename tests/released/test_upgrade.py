@@ -20,9 +20,7 @@ def run(module: str, *words: object) -> tuple[int, str]:
     """A module of this folder as a program, which ends its servers also where the test is interrupted."""
     command = [sys.executable, "-m", f"tests.released.{module}", *map(str, words)]
     root = pathlib.Path(__file__).parents[2]
-    with subprocess.Popen(
-        command, cwd=root, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as running:
+    with subprocess.Popen(command, cwd=root, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as running:
         try:
             out, _ = running.communicate()
         finally:

@@ -1,7 +1,7 @@
 """Describes a msgspec type as lines of text, one for each field, tag and enumeration value, and makes an example value.
 
-Class and module names are not part of a format and do not appear, so code may move. A field of a struct that is encoded as
-an array is identified by its position and name, a field of an object by its name.
+Class and module names are not part of a format and do not appear, so code may move. A field of a struct that is encoded
+as an array is identified by its position and name, a field of an object by its name.
 """
 
 import itertools
@@ -119,9 +119,7 @@ def _word(info: inspect.Type) -> str:
     if isinstance(info, inspect.Metadata):  # examples, or a description
         return _word(info.type)
     if type(info) in _PLAIN:
-        bounds = [
-            f"{name} {getattr(info, name)}" for name in _BOUNDS if getattr(info, name, None) is not None
-        ]
+        bounds = [f"{name} {getattr(info, name)}" for name in _BOUNDS if getattr(info, name, None) is not None]
         return " ".join((_PLAIN[type(info)], *(f"({one})" for one in bounds)))
     if isinstance(info, inspect.StructType):
         tag = "" if info.tag is None else f" {'' if info.array_like else f'{info.tag_field}='}{info.tag}"
@@ -137,7 +135,7 @@ def _word(info: inspect.Type) -> str:
     raise TypeError(f"{info} has no description")
 
 
-# --- examples -----------------------------------------------------------------------------------------------------------
+# --- examples ---------------------------------------------------------------------------------------------------------
 
 
 def example(type_: Any) -> Any:
@@ -164,9 +162,7 @@ def _example(info: inspect.Type, name: str, count: Iterator[int], above: tuple[t
     if isinstance(info, _LISTS):
         again = isinstance(info.item_type, inspect.StructType) and info.item_type.cls in above
         return [] if again else [_example(info.item_type, name, count, above)]
-    return _within_bounds(
-        info, _CONSTRAINED.get((type(info), name)) or _EXAMPLES[type(info)](name, next(count))
-    )
+    return _within_bounds(info, _CONSTRAINED.get((type(info), name)) or _EXAMPLES[type(info)](name, next(count)))
 
 
 def _within_bounds(info: inspect.Type, value: Any) -> Any:

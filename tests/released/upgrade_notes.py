@@ -1,4 +1,6 @@
-"""The differences between releases that CHANGELOG.md and docs/compatibility.md name. Any other difference fails a replay."""
+"""The differences between releases that CHANGELOG.md and docs/compatibility.md name. Any other difference fails a
+replay.
+"""
 
 from typing import Any, NamedTuple
 
@@ -23,14 +25,14 @@ CORRECTIONS = (
         "the state of each role",
     ),
     Correction(releases.V0_2, "validate javascript.json", {"exit": 0}, "A reference that cannot be resolved"),
-    Correction(
-        releases.V0_2, "paused: apply other.json --dry-run", {"exit": 4}, "`--dry-run` is rejected whenever"
-    ),
+    Correction(releases.V0_2, "paused: apply other.json --dry-run", {"exit": 4}, "`--dry-run` is rejected whenever"),
 )
 
 
 MODE_0_2 = {
-    r"(empty|in_progress): (rollout (show|pause|resume|retry|abort)|history|programs)|migration: migration show": "They refer to the most recent staged rollout",
+    (
+        r"(empty|in_progress): (rollout (show|pause|resume|retry|abort)|history|programs)|migration: migration show"
+    ): "They refer to the most recent staged rollout",
     r"(paused|failed_stage|migration): (rollout )?status --exit-code": "Only the state of the servers counts",
     r"unconfirmed: (apply|programs|(rollout )?status)": "Default stages with `--confirm`",
     r"offline: (restart|logs|programs while)": "`restart` and `logs` with an offline server",
@@ -39,14 +41,14 @@ MODE_0_2 = {
     r"switchover: ": "exits with an error status when a switchover stops it",
     r"locked: certificate": "The subject of a program's certificate",
 }
-"""The steps in which 0.2.0 and 0.3.0 differ, and the words of the row that names the difference in the table of mode 0.2."""
+"""The steps in which 0.2.0 and 0.3.0 differ, and the words of the row that names the difference in the table of mode
+0.2.
+"""
 
 
 def corrected(release: releases.Release, recorded: dict[str, Any]) -> dict[str, Any]:
     """Return the results that 0.3.0 must give for the recorded steps of a release."""
-    return recorded | {
-        one.step: one.result for one in CORRECTIONS if one.release == release and one.step in recorded
-    }
+    return recorded | {one.step: one.result for one in CORRECTIONS if one.release == release and one.step in recorded}
 
 
 STOPPED_SERVER = "A server that was stopped keeps the `level` of its last report"

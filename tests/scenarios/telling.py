@@ -180,9 +180,7 @@ class Story:
 
     def do_starts(self, server: str) -> str:
         """Of its roles."""
-        return str(
-            sum(one.starts for node in self._server(server).nodes.values() for one in node.hosted.values())
-        )
+        return str(sum(one.starts for node in self._server(server).nodes.values() for one in node.hosted.values()))
 
     def do_enroll(self, server: str, _after: str = "", former: str = "") -> None:
         self.stage.enroll(server, _at(former, limits.PORT_MIC) if former else None)
@@ -333,9 +331,7 @@ class Story:
         found = {key: count for key, count in self._sent.items() if key.startswith(f"{server} ")}
         for key in found:
             del self._sent[key]
-        return (
-            ", ".join(f"{key.removeprefix(server + ' ')} x{found[key]}" for key in sorted(found)) or "nothing"
-        )
+        return ", ".join(f"{key.removeprefix(server + ' ')} x{found[key]}" for key in sorted(found)) or "nothing"
 
 
 def _at(server: str, port: int) -> objects.ParentAddress:

@@ -1,7 +1,7 @@
 """The stories of the folder `standby`: which instance of a program is active, written as in `test_stories`.
 
-A story begins with `group` (three servers) or `pair`. Each line is an event of `happen`, and the states of the instances
-follow the arrow. `STORIES=rewrite pytest tests/scenarios` rewrites those states.
+A story begins with `group` (three servers) or `pair`. Each line is an event of `happen`, and the states of the
+instances follow the arrow. `STORIES=rewrite pytest tests/scenarios` rewrites those states.
 """
 
 import os
@@ -50,11 +50,7 @@ def retold(written: str) -> str:
         happen(world, event)
         states = ", ".join(f"{one.server.name} {one.modes.present.mode}" for one in world.programs())
         (mic,) = world.mic.participants.values()
-        waits = (
-            explanations.wait_reason(mic.record, mic.view(world.now), succession.NO_INTENT)
-            if world.mic_up
-            else ""
-        )
+        waits = explanations.wait_reason(mic.record, mic.view(world.now), succession.NO_INTENT) if world.mic_up else ""
         lines.append(f"{event:<12}{ARROW}{states}" + (f"; {waits}" if waits else ""))
     return "\n".join(lines) + "\n"
 

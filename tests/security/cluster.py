@@ -90,22 +90,17 @@ class Cluster:
         self.body = model.canonical(document())
         self.digest = model.digest(self.body)
         self.cached_bodies = {self.digest: self.body}
-        trust = signing.TrustBody(
-            1, 2, (self.signer.unendorsed_key(),), (self.authority.ca_pem,), (sid("r1"),)
-        )
+        trust = signing.TrustBody(1, 2, (self.signer.unendorsed_key(),), (self.authority.ca_pem,), (sid("r1"),))
         self.trust = mirror.SignedTrust(self.signer.sign("trust", objects.encode(trust)), trust)
         self.admissions = {
-            sid(name): self.admission(name, number, *member)
-            for number, (name, member) in enumerate(MEMBERS.items(), 1)
+            sid(name): self.admission(name, number, *member) for number, (name, member) in enumerate(MEMBERS.items(), 1)
         }
         self.content = self.issued(1)
 
     def identity(self, name: str, wall_s: float) -> authority.Identity:
         """What that server shows over TLS, issued at `wall_s`."""
         pem = private(name)
-        issued = authority.issue_server_certificate(
-            self.authority, sid(name), certificates.public_pem(pem), wall_s
-        )
+        issued = authority.issue_server_certificate(self.authority, sid(name), certificates.public_pem(pem), wall_s)
         return authority.Identity(sid(name), CLUSTER, pem, issued, self.authority.ca_pem)
 
     def sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
@@ -117,9 +112,7 @@ class Cluster:
         )
         return mirror.SignedAdmission(self.sign(objects.Kind.ADMISSION, content), content)
 
-    def pair(
-        self, revision: int, digest: names.Digest, size: int
-    ) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
+    def pair(self, revision: int, digest: names.Digest, size: int) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
         """Record and target of a revision, as MIC would sign them."""
         record = objects.Record(1, revision, "", digest, size, "admin", "", WALL)
         target = objects.Target(

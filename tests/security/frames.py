@@ -100,15 +100,13 @@ class Writer:
 
     def referrals(self) -> tuple[objects.ParentAddress, ...]:
         address = self._rng.choice(["10.1.0.12", self.text()])
-        return (
-            objects.ParentAddress(names.ServerName(self.text()), address, self.integer()),
-        ) * self._rng.choice([0, 1, 9])
+        return (objects.ParentAddress(names.ServerName(self.text()), address, self.integer()),) * self._rng.choice(
+            [0, 1, 9]
+        )
 
     def chunk(self) -> messages.Chunk:
         data = self._rng.choice([b"", b"x", b"\x28\xb5\x2f\xfd" + b"\0" * 40, b"x" * 3000])
-        return messages.Chunk(
-            self.digest(), self.digest(), self.integer(), self.integer(), self.integer(), data
-        )
+        return messages.Chunk(self.digest(), self.digest(), self.integer(), self.integer(), self.integer(), data)
 
     def hello(self) -> messages.Hello:
         rng = self._rng

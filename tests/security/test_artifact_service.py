@@ -26,9 +26,7 @@ class Tree:
         self.uplink_bytes_per_s, self.ranks = None, {}
 
     def artifact_cache(self, name, *sources, shows=None, is_relay=False):
-        own = credentials.Credentials(
-            self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock()
-        )
+        own = credentials.Credentials(self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock())
         admission = self.signed.admissions.get(cluster.sid(shows or name))
         route = download.ArtifactSources(admission.raw if admission else b"", sources, is_relay=is_relay)
         uplink = download.DownloadEnv(own, None, lambda: route, clock.SystemClock())
@@ -111,15 +109,11 @@ async def test_an_unassigned_expelled_revoked_or_unknown_server_is_not_served(tr
     ("name", "is_relay", "response"),
     [("n2", False, messages.Refused), ("c2", True, messages.Refused), ("c2", False, messages.Offer)],
 )
-async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(
-    tree, name, is_relay, response
-):
+async def test_only_a_coordinator_gets_an_artifact_that_its_site_does_not_need(tree, name, is_relay, response):
     tree.sites.clear()
     await tree.coordinator.wait_for_pack(tree.digest, 30)
     client = tree.artifact_cache(name, is_relay=is_relay)
-    assert isinstance(
-        await tree.first_response(client, messages.ArtifactRequest(tree.digest, "shop/1")), response
-    )
+    assert isinstance(await tree.first_response(client, messages.ArtifactRequest(tree.digest, "shop/1")), response)
 
 
 async def test_only_a_coordinator_may_ask_for_replication(tree):
@@ -149,9 +143,7 @@ async def test_an_urgent_transfer_pauses_another_one_which_resumes_on_the_same_c
     monkeypatch.setattr(service, "QUEUED_S", 0.01)
     await tree.coordinator.wait_for_pack(tree.digest, 30)
     tree.ranks = {"n1": admission.Rank(stage=1)}
-    later, canary = [
-        await download.connect(tree.artifact_cache(name).uplink, tree.address) for name in ("n1", "n2")
-    ]
+    later, canary = [await download.connect(tree.artifact_cache(name).uplink, tree.address) for name in ("n1", "n2")]
     for stream in (later, canary):
         await download.send(stream, messages.ArtifactRequest(tree.digest, "shop/1"))
         assert isinstance(await download.receive(stream), messages.Offer)

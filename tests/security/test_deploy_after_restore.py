@@ -167,9 +167,7 @@ async def test_pinned_secrets_and_rendered_files_fit_the_grant():
         "ready": {"tcp": 8090},
     }
     own = template(params=params)
-    teams = await restored(
-        source("2", "1", settings(signs=own)), backup=source("1", "1", settings(signs=own))
-    )
+    teams = await restored(source("2", "1", settings(signs=own)), backup=source("1", "1", settings(signs=own)))
     await teams.succeed(*apply(section("2", own)))
     assert both(teams) == ("2 2", "2 2")
 
@@ -210,9 +208,7 @@ async def test_a_rollback_to_the_recovered_revision_cannot_undo_a_later_shared_v
 async def test_a_team_cannot_hurry_or_abort_a_shared_value_that_an_administrator_releases(options):
     teams = await restored(source("2", "1", OWN_REGION), backup=source("1", "1", OWN_REGION))
     await teams.change(source("2", "1", OWN_REGION, US), **options)
-    await teams.refuse(
-        Verb.STEER, stages.Steer(action="resume", now=True, any_kind=True, application="signs")
-    )
+    await teams.refuse(Verb.STEER, stages.Steer(action="resume", now=True, any_kind=True, application="signs"))
     await teams.refuse(*ABORT)
 
 

@@ -72,9 +72,7 @@ def test_a_field_that_nobody_has_classified_is_denied():
 
 def test_a_site_limit_and_a_demotion_still_apply_to_a_team():
     assert admitted_verbs(TEAM, is_demoted=True) == admitted_verbs(READ_ONLY)
-    assert admitted_verbs(TEAM, sites=accounts.Sites("north")) <= permissions.AT_SITES | admitted_verbs(
-        ("audit",)
-    )
+    assert admitted_verbs(TEAM, sites=accounts.Sites("north")) <= permissions.AT_SITES | admitted_verbs(("audit",))
 
 
 @pytest.mark.parametrize(
@@ -109,8 +107,7 @@ def test_a_scope_includes_only_the_application_with_exactly_its_name():
 def test_a_single_sign_on_user_deploys_the_applications_of_all_groups(groups, rank, deployed):
     mapped = {
         **{
-            name: sso.Grant(accounts.Rank.VIEWER, None, parsed("cfg:r", f"deploy:{name}"))
-            for name in ("shop", "signs")
+            name: sso.Grant(accounts.Rank.VIEWER, None, parsed("cfg:r", f"deploy:{name}")) for name in ("shop", "signs")
         },
         "staff": sso.Grant(accounts.Rank.VIEWER),
         "operations": sso.Grant(accounts.Rank.OPERATOR),

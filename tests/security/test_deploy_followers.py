@@ -26,9 +26,7 @@ def followers(teams, name):
     """Return the applications that the agent of a server would start outside their window."""
     server, positions = teams.servers[name], {}
     for program in two_teams.PROGRAMS:
-        current, desired = (
-            teams.documents[one.digest] for one in (server.runs[program], server.target.active)
-        )
+        current, desired = (teams.documents[one.digest] for one in (server.runs[program], server.target.active))
         role = current.roles[f"{server.site}-{program}"]
         positions[program] = calls.Position((role,) if role.running else (), current, desired)
     return calls.following_applications(positions)
@@ -233,7 +231,9 @@ def shop_with_window(port, window="22:00-05:00"):
 
 
 async def with_returned_call():
-    """The signs have removed their call while the shop waited. The call now waits to come back with the shop's new port."""
+    """The signs have removed their call while the shop waited. The call now waits to come back with the shop's new
+    port.
+    """
     teams = await teams_with(shop_with_window(9000), CALLS)
     await teams.change(source("2", "1", shop_with_window(9000), CALLS))
     await teams.succeed(*apply(section("2"), urgent=True))

@@ -1,4 +1,6 @@
-"""Neither a team's token nor what the coordinator later does for the team hurries or undoes a change of the platform."""
+"""Neither a team's token nor what the coordinator later does for the team hurries or undoes a change of the
+platform.
+"""
 
 import pytest
 
@@ -18,9 +20,7 @@ from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-joint_or_own_track = pytest.mark.parametrize(
-    "waiting", [OTHER_REGION, OTHER_FONT], ids=["joint", "own track"]
-)
+joint_or_own_track = pytest.mark.parametrize("waiting", [OTHER_REGION, OTHER_FONT], ids=["joint", "own track"])
 AUTO_REVERT = {"rollout": {"auto_revert": True, "stage_time": "20s"}}
 
 
@@ -174,9 +174,7 @@ async def test_a_team_still_hurries_its_own_waiting_release_at_an_offline_branch
 async def test_a_pause_of_the_platform_outlasts_a_replacing_release_that_has_already_begun():
     teams = await teams_with(*ONLY_SIGNS)
     teams.servers["south-a"].is_online = False
-    await teams.change(
-        source("1", "1", *ONLY_SIGNS, OTHER_FONT), 60, stages=("site:north", "rest"), stage_s=4.0
-    )
+    await teams.change(source("1", "1", *ONLY_SIGNS, OTHER_FONT), 60, stages=("site:north", "rest"), stage_s=4.0)
     platform, newest_wins = teams.ctx.state.version.revision, {"rollout": {**CANARY, "replace": True}}
     for version in ("2", "3"):
         await teams.succeed(*apply(own(version, newest_wins)))
@@ -200,19 +198,14 @@ async def test_an_automatic_revert_does_not_start_the_pin_of_the_platform_that_h
     teams.documents[north.runs["signs"].digest].roles["north-signs"].params["command"].append(BROKEN)
     await teams.run(60)
     assert teams.ctx.state.prepared is None
-    assert (
-        teams.documents[north.runs["signs"].digest].roles["north-signs"].params["environment"]["FONT"]
-        == "serif"
-    )
+    assert teams.documents[north.runs["signs"].digest].roles["north-signs"].params["environment"]["FONT"] == "serif"
     await teams.open_windows("signs")
     assert teams.versions("signs") == "1 1"
 
 
 @joint_or_own_track
 async def test_the_auto_revert_of_a_team_does_not_undo_a_change_of_the_platform(waiting):
-    fragile = settings(
-        signs=AUTO_REVERT | template(params={"command": ["signs", "1", "{var:region}", "{var:font}"]})
-    )
+    fragile = settings(signs=AUTO_REVERT | template(params={"command": ["signs", "1", "{var:region}", "{var:font}"]}))
     teams = await teams_with(*ONLY_SIGNS, fragile)
     breaking = {"variables": dict.fromkeys(waiting["variables"], BROKEN)}
     response = await teams.change(source("1", "1", *ONLY_SIGNS, fragile, breaking), 60)

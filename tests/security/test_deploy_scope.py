@@ -55,9 +55,7 @@ def companion(name):
 
 async def test_a_token_for_a_team_brings_its_account_and_the_right_to_read_the_document():
     teams = await teams_with()
-    issued = await teams.answer(
-        Verb.TOKEN_CREATE, people.CreateToken(name="shop-ci", scopes=("deploy:shop",))
-    )
+    issued = await teams.answer(Verb.TOKEN_CREATE, people.CreateToken(name="shop-ci", scopes=("deploy:shop",)))
     assert (issued["role"], issued["scopes"], issued["account_added"]) == (
         "viewer",
         ["cfg:r", "deploy:shop"],
@@ -65,9 +63,7 @@ async def test_a_token_for_a_team_brings_its_account_and_the_right_to_read_the_d
     )
     again = await teams.answer(Verb.TOKEN_CREATE, people.CreateToken(name="shop-ci", scopes=("deploy:shop",)))
     assert "account_added" not in again
-    assert (await teams.ask(Verb.TOKEN_CREATE, people.CreateToken(name="typo", scopes=("cfg:r",))))[
-        0
-    ] == "not_found"
+    assert (await teams.ask(Verb.TOKEN_CREATE, people.CreateToken(name="typo", scopes=("cfg:r",))))[0] == "not_found"
     assert (await teams.succeed(Verb.WHOAMI, None))["deploys"] == ["signs"]
 
 
@@ -201,13 +197,9 @@ async def test_a_team_pins_a_branch_and_replaces_its_own_staged_release():
 
 @pytest.mark.parametrize("others", [True, False])
 async def test_a_team_adds_its_first_section(others):
-    teams = await granted_teams.Teams().open(
-        source("1", "1") if others else two_teams.source(is_declared=False)
-    )
+    teams = await granted_teams.Teams().open(source("1", "1") if others else two_teams.source(is_declared=False))
     grant = {"grants": {"till": {"users": ["till"]}}}
-    await teams.change(
-        source("1", "1", grant) if others else two_teams.source("1", "1", grant, is_declared=False)
-    )
+    await teams.change(source("1", "1", grant) if others else two_teams.source("1", "1", grant, is_declared=False))
     teams.token = await teams.create_token("till-ci", "deploy:till")
     till = "applications: {till: {templates: {till: {type: process, params: {command: [till], user: till}}}}}"
     await teams.succeed(*apply(till, "till"))
@@ -230,9 +222,7 @@ async def test_further_files_and_yaml_documents_of_a_team_bring_only_its_section
 
 async def test_neither_an_anchor_nor_a_variable_of_a_team_reaches_beyond_its_section():
     teams = await teams_with()
-    await teams.refuse(
-        *apply(section().replace("  signs:\n", "  signs: &own\n", 1) + "  shop: *own\n"), "usage"
-    )
+    await teams.refuse(*apply(section().replace("  signs:\n", "  signs: &own\n", 1) + "  shop: *own\n"), "usage")
     await teams.succeed(*apply(section("2", {"variables": {"region": "us", "shop": "9"}})))
     assert (both(teams), teams.versions("shop", 2)) == (("1 1", "2 2"), "eu eu")
 
@@ -253,9 +243,7 @@ async def test_a_change_that_needs_a_migration_is_left_to_an_administrator():
     teams = await teams_with({"sites": sites}, settings(signs=database("x--db", "left")))
     moved = section("1", database("db", "right"))
     assert "needs a migration" in await teams.refuse(*apply(moved))
-    assert "needs a migration" in await teams.refuse(
-        Verb.PLAN, base.Plan(source=files(moved), application="signs")
-    )
+    assert "needs a migration" in await teams.refuse(Verb.PLAN, base.Plan(source=files(moved), application="signs"))
     await teams.refuse(*apply(moved, steps=-1))
     assert (await teams.change(moved, 0, application="signs", steps=-1))["migration"]
 
@@ -279,9 +267,7 @@ async def test_a_rollback_to_a_revision_from_before_the_grant_is_refused():
     first = teams.ctx.state.version.revision
     await teams.change(source("1", "2"))
     await teams.refuse(Verb.ROLLBACK, base.Rollback(application="signs", to=first), "invalid")
-    await teams.refuse(
-        Verb.APPLY, base.Apply(source=base.Source(revision=first), application="signs"), "invalid"
-    )
+    await teams.refuse(Verb.APPLY, base.Apply(source=base.Source(revision=first), application="signs"), "invalid")
     await teams.refuse(*steer("abort", revision=teams.ctx.state.version.revision), "conflict")
 
 
@@ -524,9 +510,7 @@ async def test_a_team_sets_rotates_and_lists_only_its_own_secrets():
 async def test_a_team_generates_its_secret_and_cannot_pin_it_to_the_value_of_another_team():
     def using(name, **entry):
         return {
-            "templates": {
-                name: {"params": {"secrets": {"key": {"from": f"{name}/key", "generate": True, **entry}}}}
-            }
+            "templates": {name: {"params": {"secrets": {"key": {"from": f"{name}/key", "generate": True, **entry}}}}}
         }
 
     def pin_of(name):
@@ -561,16 +545,12 @@ async def test_a_team_uploads_and_downloads_only_its_own_artifacts(tmp_path):
     path = artifact_trees.write_pack(tmp_path / "pack", tree)
     data, pack_id, digest = path.read_bytes(), pack.read_pack_id(path), artifact_trees.digest_of(tree)
     async with anyio.create_task_group() as tasks:
-        uplink = download.DownloadEnv(
-            None, None, lambda: download.ArtifactSources(b"", ()), teams.world.clock
-        )
+        uplink = download.DownloadEnv(None, None, lambda: download.ArtifactSources(b"", ()), teams.world.clock)
         cache = artifact_cache.ArtifactCache(
             store.Store(tmp_path / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
         )
         await catalogue.load_records(teams.ctx, cache)
-        await teams.succeed(
-            Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=len(data), data=data), 0
-        )
+        await teams.succeed(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=len(data), data=data), 0)
         await teams.succeed(Verb.ARTIFACT_PUT, artifacts.Put(name="signs/1", digest=digest, pack=pack_id), 0)
         await teams.answer(Verb.ARTIFACT_PUT, artifacts.Put(name="shop/1", digest=digest))
         assert (await teams.succeed(Verb.ARTIFACT_DOWNLOAD, artifacts.Download(name="signs/1"), 0))["data"]

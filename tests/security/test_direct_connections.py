@@ -107,9 +107,7 @@ def test_a_denial_is_audited_with_the_address_of_the_client(system):
     peer.send(request(1, V.KV_PUT, kv.Put(key="a")))
     assert peer.receive().code == "not_allowed"
     entries = system.request(V.AUDIT)["entries"]
-    assert ("eve", V.KV_PUT, direct_world.HOST) in {
-        (one["who"], one["verb"], one["source"]) for one in entries
-    }
+    assert ("eve", V.KV_PUT, direct_world.HOST) in {(one["who"], one["verb"], one["source"]) for one in entries}
 
 
 def revoke(system, token):
@@ -278,9 +276,7 @@ def stalled(system):
 
 def test_the_streams_of_a_client_that_does_not_read_do_not_each_copy_a_change(system, stalled, monkeypatch):
     (peer, connection), copies, convert = stalled, [], key_access.to_api_item
-    monkeypatch.setattr(
-        key_access, "to_api_item", lambda item, **more: copies.append(1) or convert(item, **more)
-    )
+    monkeypatch.setattr(key_access, "to_api_item", lambda item, **more: copies.append(1) or convert(item, **more))
     peer.send(*(request(number, frames.STREAM, kv.Watch(key="a")) for number in range(1, 41)))
     until(lambda: len(connection._windows) == 40)
     system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**19))
@@ -330,9 +326,7 @@ def test_a_transaction_whose_response_exceeds_the_budget_reports_an_unknown_outc
     assert {stalled[0].receive().code for _ in range(40)} == {"", errors.UnknownOutcomeError.code}
 
 
-def test_a_client_that_does_not_read_is_disconnected_when_another_needs_its_room(
-    system, stalled, monkeypatch
-):
+def test_a_client_that_does_not_read_is_disconnected_when_another_needs_its_room(system, stalled, monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_CONTENDED_S", 0.0)
     peer, connection = stalled
     system.direct._responses.port_bytes = 3 * 2**19

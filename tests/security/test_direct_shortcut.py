@@ -91,9 +91,7 @@ def test_the_shortcut_gives_the_results_of_the_ordinary_handler(system, value):
         assert system.handled == []
         assert found == {key: system.request(V.KV_GET, kv.Range(key=key)) for key in names}
     assert (stored(system, "app/x").value, stored(system, "app/x").lease) == (value, lease)
-    assert done == system.request(V.KV_PUT, kv.Put(key="y")) | {
-        "revision": stored(system, "app/x").mod_revision
-    }
+    assert done == system.request(V.KV_PUT, kv.Put(key="y")) | {"revision": stored(system, "app/x").mod_revision}
 
 
 @pytest.mark.parametrize(
@@ -166,9 +164,7 @@ def test_a_put_that_is_repeated_on_either_path_has_one_effect(system):
 
 def test_a_put_whose_outcome_the_store_does_not_report_has_one_effect(system, monkeypatch):
     writer, submit = started(system), system.world.store.submit
-    monkeypatch.setattr(
-        system.world.store, "submit", lambda txn, finish: submit(txn, lambda _result: finish(None))
-    )
+    monkeypatch.setattr(system.world.store, "submit", lambda txn, finish: submit(txn, lambda _result: finish(None)))
     assert msgspec.json.decode(writer.put("app/x").body)["revision"] == stored(system, "app/x").mod_revision
     assert (system.handled, stored(system, "app/x").version) == ([V.KV_PUT], 1)
 
@@ -220,9 +216,7 @@ def test_a_request_that_the_shortcut_declines_counts_once_against_the_rate_limit
     writer = Writer(system, token) if reason == "new session" else started(system, token)
     if reason == "not the Raft leader":
         reject = errors.NoQuorumError("not the leader")
-        monkeypatch.setattr(
-            system.world.store._member, "submit", lambda submission: submission.reject(reject)
-        )
+        monkeypatch.setattr(system.world.store._member, "submit", lambda submission: submission.reject(reject))
     system.mic.ctx.kv.rates, system.mic.ctx.kv.pace = rate_limit.Buckets(), rate_limit.RateLimit(2, 1000.0)
     key, code = ("other/x", "not_allowed") if reason == "no rights" else ("app/x", "")
     assert [writer.put(key).code, writer.get(key).code, writer.get(key).code] == [code, code, "busy"]

@@ -1,4 +1,6 @@
-"""Clients that send nothing, half of a TLS handshake or another protocol to the port of etcd's API lock no other client out."""
+"""Clients that send nothing, half of a TLS handshake or another protocol to the port of etcd's API lock no other client
+out.
+"""
 
 import contextlib
 import pathlib
@@ -23,9 +25,7 @@ from tests.support import mic_world
 pytestmark = pytest.mark.anyio
 ADDRESS = "127.0.0.1"
 ENDS_S = 30.0
-TODAY = (
-    clock.SystemClock().wall() - mic_world.Clock(0.0).wall()
-)  # both libraries look at the dates of certificates
+TODAY = clock.SystemClock().wall() - mic_world.Clock(0.0).wall()  # both libraries look at the dates of certificates
 
 
 class Served:
@@ -51,9 +51,7 @@ class Served:
                 request_serializer=rpc_pb2.RangeRequest.SerializeToString,
                 response_deserializer=rpc_pb2.RangeResponse.FromString,
             )
-            answer = await ask(
-                rpc_pb2.RangeRequest(key=b"a"), metadata=(("token", self._token),), timeout=ENDS_S
-            )
+            answer = await ask(rpc_pb2.RangeRequest(key=b"a"), metadata=(("token", self._token),), timeout=ENDS_S)
             return int(answer.count)
 
     async def by_http(self) -> bytes:
@@ -133,9 +131,7 @@ async def test_a_connection_without_a_handshake_is_closed(
         assert await served.by_grpc() == 0
 
 
-async def test_silent_connections_lock_no_client_out(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_silent_connections_lock_no_client_out(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "CONNECTIONS", 5)
     async with serving(tmp_path) as served, contextlib.AsyncExitStack() as held:
         for number in range(12):

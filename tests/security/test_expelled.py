@@ -1,7 +1,7 @@
 """What is left to a server that was expelled: nothing, on none of its links, under none of its words.
 
-Its own link at every tier is in `test_hop_proof`, the store's port in `test_old_roots`, etcd's API in `test_etcd_api`, its
-join line and its name in `test_mic_joining`.
+Its own link at every tier is in `test_hop_proof`, the store's port in `test_old_roots`, etcd's API in `test_etcd_api`,
+its join line and its name in `test_mic_joining`.
 """
 
 import msgspec
@@ -62,9 +62,7 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
             response = msgspec.json.decode(data)
             assert code == "unauthenticated" or response.get("name") == "n1", (verb, response)
         assert served.ctx.state.content == before
-        assert (
-            await served.ctx.servers.try_call(operations.STATUS, server, None)
-        ).code == requests.UNREACHABLE
+        assert (await served.ctx.servers.try_call(operations.STATUS, server, None)).code == requests.UNREACHABLE
         assert server not in {one.id for one in unplaced.views(served.ctx)}
         await _ic_speaks_for(served, tree, server)
 

@@ -28,9 +28,7 @@ MADE = cluster.Cluster()
 RING = signing.Keyring(cluster.CLUSTER, MADE.trust.content)
 RECORD, TARGET = MADE.pair(1, MADE.digest, len(MADE.body))
 IDENTITY = authority.create_identity(MADE.authority, cluster.sid("n1"), cluster.WALL)
-BUNDLE = authority.encode_bundle(
-    IDENTITY, MADE.trust.raw, MADE.admissions[cluster.sid("n1")].raw, [("10.0.0.1", 7401)]
-)
+BUNDLE = authority.encode_bundle(IDENTITY, MADE.trust.raw, MADE.admissions[cluster.sid("n1")].raw, [("10.0.0.1", 7401)])
 REQUEST = certificates.signing_request(IDENTITY.key_pem, "n9")
 FRAMES = tuple(
     wire.encode(frame)[wire.HEADER_BYTES :]
@@ -98,16 +96,9 @@ def test_lengths_and_depths_that_are_not_there_are_protocol_errors(data: bytes) 
 @EXAMPLES
 @given(
     st.sampled_from(["target", "record", "trust", "admission", "fresh", "key-endorsement", ""]),
-    garbage(
-        *(
-            signing.decode_envelope(one.raw).payload
-            for one in (MADE.trust, MADE.admissions[cluster.sid("n1")])
-        )
-    ),
+    garbage(*(signing.decode_envelope(one.raw).payload for one in (MADE.trust, MADE.admissions[cluster.sid("n1")]))),
 )
-def test_a_payload_that_makes_no_sense_is_a_signature_error_even_when_it_is_signed(
-    kind: str, payload: bytes
-) -> None:
+def test_a_payload_that_makes_no_sense_is_a_signature_error_even_when_it_is_signed(kind: str, payload: bytes) -> None:
     signer = MADE.signer
     statement = signing._bytes_to_sign(cluster.CLUSTER, kind, signer.key_id, payload)
     signature = signer._key.sign(statement)
@@ -156,9 +147,7 @@ def test_pieces_of_a_body_make_the_body_or_a_protocol_error(
     assembly = encoding.Assembly(MADE.digest, len(MADE.body))
     for offset, total, size, data in pieces:
         with contextlib.suppress(errors.ProtocolError):
-            chunk = messages.Chunk(
-                MADE.digest, "", offset and assembly.offset, total, size and len(MADE.body), data
-            )
+            chunk = messages.Chunk(MADE.digest, "", offset and assembly.offset, total, size and len(MADE.body), data)
             assert assembly.add(chunk, None) in {None, MADE.body}
 
 
@@ -228,9 +217,7 @@ def test_a_text_is_a_document_or_findings(data: bytes) -> None:
         b"- " * 50_000,
         b"{a: " * 50_000,
         b"a: &a [x,x,x,x,x,x,x,x,x]\n"
-        + b"".join(
-            b"%c: &%c [%s]\n" % (98 + n, 98 + n, b",".join([b"*%c" % (97 + n)] * 9)) for n in range(9)
-        ),
+        + b"".join(b"%c: &%c [%s]\n" % (98 + n, 98 + n, b",".join([b"*%c" % (97 + n)] * 9)) for n in range(9)),
         b"? " * 10_000,
         b"a: " + b"9" * 200_000,
         b'{"a": ' + b"9" * 200_000 + b"}",

@@ -28,9 +28,7 @@ def made() -> cluster.Cluster:
 
 def loud(made: cluster.Cluster, **changes: object) -> messages.AckState:
     """Return the longest ack that fits into a frame."""
-    role = messages.RoleAck(
-        names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, LONG, "ä" * 1000, LONG
-    )
+    role = messages.RoleAck(names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, LONG, "ä" * 1000, LONG)
     plain = made.ack(code=LONG, detail=LONG, digest=LONG, roles=(role,), outcome=messages.Outcome.FAILED)
     return msgspec.structs.replace(plain, **changes)
 
@@ -68,9 +66,7 @@ def test_acks_from_a_relay_are_truncated_too(made: cluster.Cluster) -> None:
 
 
 @pytest.mark.parametrize("epoch", [(2**63, 1), (limits.BOOTS + 1, 0), (1, 2**64 - 1), (-1, 0), (0, -1)])
-def test_an_ack_with_an_impossibly_large_number_is_invalid(
-    made: cluster.Cluster, epoch: tuple[int, int]
-) -> None:
+def test_an_ack_with_an_impossibly_large_number_is_invalid(made: cluster.Cluster, epoch: tuple[int, int]) -> None:
     state = made.ack(epoch=names.Epoch(*epoch))
     assert ack_bounds.truncate_ack(state) is None
     served = made.mic()
@@ -119,9 +115,7 @@ def test_a_relay_reports_only_existing_servers_of_its_own_site(made: cluster.Clu
 def test_a_repeated_old_rollup_changes_nothing(made: cluster.Cluster) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.IC, "icn1", "n1"))
-    old = messages.Rollup(
-        1, True, (messages.Row(cluster.sid("n2"), True, made.ack(level=messages.Level.HELD)),)
-    )
+    old = messages.Rollup(1, True, (messages.Row(cluster.sid("n2"), True, made.ack(level=messages.Level.HELD)),))
     new = messages.Row(cluster.sid("n2"), True, made.ack(epoch=names.Epoch(1, 2)))
     cluster.hear(served, 1, old)
     cluster.hear(served, 1, messages.Rollup(2, False, (new,)))
@@ -164,9 +158,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
     up = cluster.linked_upwards(served, made)
     known = 1
     for reported in (b"9" * 18, b"9" * 18, b"9" * 40, b"-1", b"1e9", "²".encode()):
-        for output in cluster.hear(
-            served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, reported)
-        ):
+        for output in cluster.hear(served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, reported)):
             if isinstance(output, shell_events.RaiseBootCounter):
                 assert output.known <= known + limits.BOOTS_AT_ONCE
                 known = output.known + 1
@@ -223,9 +215,7 @@ def test_empty_request_parts_use_no_memory(made: cluster.Cluster) -> None:
         (limits.ASK_WAITING_BYTES + 1, limits.REQUESTS_IN_FLIGHT),
     ],
 )
-def test_a_connection_has_a_limited_number_of_requests_in_flight(
-    made: cluster.Cluster, size: int, most: int
-) -> None:
+def test_a_connection_has_a_limited_number_of_requests_in_flight(made: cluster.Cluster, size: int, most: int) -> None:
     served = made.mic()
     cluster.come(served, 1, cluster.sid("n1"), made.hello(KINDS.WS, "ws2", "n1"))
     in_flight, busy = 0, 0
@@ -240,9 +230,7 @@ def test_a_connection_has_a_limited_number_of_requests_in_flight(
     answered = served.answer(names.LinkId(1), 0, "", b"", 1.0)
     assert cluster.sent_frames(answered, messages.Answer)
     again = cluster.hear(served, 1, messages.Ask(40_001, "cfg.status", "", True, bytes(size)))
-    assert any(isinstance(one, requests.RequestReceived) for one in again), (
-        "an answer makes room for the next"
-    )
+    assert any(isinstance(one, requests.RequestReceived) for one in again), "an answer makes room for the next"
 
 
 def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster.Cluster) -> None:
@@ -259,17 +247,12 @@ def test_a_long_response_does_not_crash_the_relay_that_forwards_it(made: cluster
     number = relayed()
     cluster.hear(served, 1, messages.Answer(number, "", False, bytes(limits.ASK_PART_BYTES)))
     outputs = cluster.hear(served, 1, messages.Answer(number, "c" * 900_000, True, bytes(100_000)))
-    assert all(
-        len(wire.encode(frame)) < limits.FRAME_BYTES
-        for frame in cluster.sent_frames(outputs, messages.Answer)
-    )
+    assert all(len(wire.encode(frame)) < limits.FRAME_BYTES for frame in cluster.sent_frames(outputs, messages.Answer))
     number = relayed()
     codes = []
     for _ in range(8):
         outputs = cluster.hear(served, 1, messages.Answer(number, "", False, bytes(limits.ASK_PART_BYTES)))
-        codes += [
-            f.code for f in cluster.sent_frames(outputs, messages.Answer) if isinstance(f, messages.Answer)
-        ]
+        codes += [f.code for f in cluster.sent_frames(outputs, messages.Answer) if isinstance(f, messages.Answer)]
     assert codes == [requests.TOO_LARGE]
 
 
@@ -278,9 +261,7 @@ def test_a_response_counts_only_from_the_recipient_of_the_request(made: cluster.
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n1")
     come_as_shell(made, served, 2, "n2")
-    (ask,) = cluster.sent_frames(
-        cluster.hear(served, up, messages.Ask(7, "status", "id-n2", True, b"")), messages.Ask
-    )
+    (ask,) = cluster.sent_frames(cluster.hear(served, up, messages.Ask(7, "status", "id-n2", True, b"")), messages.Ask)
     assert isinstance(ask, messages.Ask)
     assert cluster.hear(served, 1, messages.Answer(ask.id, "", True, b"forged")) == ()
     assert cluster.hear(served, 2, messages.Answer(ask.id + 1, "", True, b"never asked for")) == ()
@@ -307,9 +288,7 @@ def test_more_admissions_than_one_frame_holds_are_offered_in_several(made: clust
     offers = cluster.sent_frames(outputs, messages.Offer)
     assert raws < limits.FRAME_BYTES or len(offers) > 1
     assert all(len(wire.encode(offer)) <= limits.FRAME_BYTES for offer in offers)
-    mirrored = made.ic(
-        mirror.Content(made.trust, admissions={cluster.sid("n1"): made.admissions[cluster.sid("n1")]})
-    )
+    mirrored = made.ic(mirror.Content(made.trust, admissions={cluster.sid("n1"): made.admissions[cluster.sid("n1")]}))
     up = cluster.linked_upwards(mirrored, made)
     for offer in offers:
         for store in cluster.hear(mirrored, up, offer):
@@ -350,9 +329,7 @@ def test_a_child_that_withholds_a_body_does_not_block_the_pull_from_the_parent(m
     up = cluster.linked_upwards(served, made)
     come_as_shell(made, served, 1, "n2")
     (pull,) = cluster.sent_frames(cluster.hear(served, 1, offer), messages.Pull)
-    assert cluster.sent_frames(cluster.hear(served, up, offer), messages.Pull) == [], (
-        "it may be just about to come"
-    )
+    assert cluster.sent_frames(cluster.hear(served, up, offer), messages.Pull) == [], "it may be just about to come"
     for now in (4.0, 7.0, 10.0):
         cluster.hear(served, up, messages.Heartbeat(b"", objects.SerialNumbers(), 0), now)
         cluster.hear(served, 1, messages.Heartbeat(b"", objects.SerialNumbers(), 0), now)
@@ -378,9 +355,7 @@ def test_a_child_cannot_hide_an_admission_by_showing_a_later_one(made: cluster.C
     up = cluster.linked_upwards(leaf, made)
     assert cluster.hear(leaf, up, messages.Offer((later.raw,), None)) == (), "of others a server takes none"
     own = made.admission("n1", 501, cluster.STATE.PARKED, "")
-    assert any(
-        isinstance(one, events.Store) for one in cluster.hear(leaf, up, messages.Offer((own.raw,), None))
-    )
+    assert any(isinstance(one, events.Store) for one in cluster.hear(leaf, up, messages.Offer((own.raw,), None)))
 
 
 def test_an_altered_object_or_one_signed_for_another_number_is_rejected(made: cluster.Cluster) -> None:
@@ -388,9 +363,7 @@ def test_an_altered_object_or_one_signed_for_another_number_is_rejected(made: cl
     up = cluster.linked_upwards(served, made)
     other = made.sign(
         objects.Kind.TARGET,
-        objects.Target(
-            1, 1, objects.RevisionPointer(1, names.Digest("f" * 64)), None, names.RolloutId("x"), 9
-        ),
+        objects.Target(1, 1, objects.RevisionPointer(1, names.Digest("f" * 64)), None, names.RolloutId("x"), 9),
     )
     forged_by = cluster.Cluster()
     record, target = forged_by.pair(5, made.digest, len(made.body))

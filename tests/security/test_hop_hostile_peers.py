@@ -448,9 +448,7 @@ ATTACKS: dict[str, Callable[[Stage, str], Coroutine[None, None, None]]] = {
     "too many offers": say_welcomed(wire.encode(messages.Offer((b"",) * 100_000, None))),
     "a huge roll-up": say_welcomed(
         wire.encode(
-            messages.Rollup(
-                1, True, tuple(messages.Row(names.ServerId(f"{n}"), True, None) for n in range(50_000))
-            )
+            messages.Rollup(1, True, tuple(messages.Row(names.ServerId(f"{n}"), True, None) for n in range(50_000)))
         )
     ),
     "a child that drips": drip_after_welcome,
@@ -459,9 +457,7 @@ ATTACKS: dict[str, Callable[[Stage, str], Coroutine[None, None, None]]] = {
 
 
 @pytest.mark.parametrize("kind", ["mic", "ic", "shell"])
-def test_hostile_peers_are_disconnected_and_a_good_client_keeps_working(
-    made: cluster.Cluster, kind: str
-) -> None:
+def test_hostile_peers_are_disconnected_and_a_good_client_keeps_working(made: cluster.Cluster, kind: str) -> None:
     complaints: list[str] = []
 
     async def main() -> None:

@@ -93,11 +93,7 @@ class Attack:
             self.feed(events.Tick())
         elif act < 0.2 and self.dials:
             self.links += 1
-            self.feed(
-                events.Opened(
-                    self.dials.pop(), names.LinkId(self.links), cluster.sid("c1"), cluster.proof("c1")
-                )
-            )
+            self.feed(events.Opened(self.dials.pop(), names.LinkId(self.links), cluster.sid("c1"), cluster.proof("c1")))
             raw = self.made.admissions[cluster.sid("c1")].raw
             boot = rng.choice(frames.INTEGERS)
             welcome = messages.Welcome(1, cluster.CLUSTER, boot, objects.SerialNumbers(), raw)

@@ -83,9 +83,7 @@ def test_a_peer_whose_key_differs_from_its_membership_record_is_rejected(
 
 
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
-def test_the_previous_key_is_valid_until_the_membership_record_drops_it(
-    made: cluster.Cluster, parent: str
-) -> None:
+def test_the_previous_key_is_valid_until_the_membership_record_drops_it(made: cluster.Cluster, parent: str) -> None:
     held = made.admissions[cluster.sid("n2")].content
     moved = msgspec.structs.replace(held, seq=90, key_digest="key-new", former=cluster.key("n2"))
     done = msgspec.structs.replace(moved, seq=91, former="")
@@ -105,9 +103,7 @@ def test_a_connection_closes_when_a_new_membership_record_names_another_key(made
     held = made.admissions[cluster.sid("n2")].content
     moved = msgspec.structs.replace(held, seq=90, key_digest="key-new")
     signed = mirror.SignedAdmission(made.sign(objects.Kind.ADMISSION, moved), moved)
-    outputs = served.serve(
-        msgspec.structs.replace(served.served, content=made.content.with_object(signed)), 2.0
-    )
+    outputs = served.serve(msgspec.structs.replace(served.served, content=made.content.with_object(signed)), 2.0)
     assert not below(served)
     assert [one.link for one in outputs if isinstance(one, events.Close)] == [1]
 
@@ -123,9 +119,7 @@ def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: s
         found = [each.dial for each in followed if isinstance(each, events.Dial)]
     link = names.LinkId(9)
     one.handle(events.Opened(found[0], link, cluster.sid("c1"), events.PeerAuthInfo(cluster.key("c2"))), 1.0)
-    welcome = messages.Welcome(
-        1, cluster.CLUSTER, 0, made.content.numbers, made.admissions[cluster.sid("c1")].raw
-    )
+    welcome = messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, made.admissions[cluster.sid("c1")].raw)
     outputs = one.handle(events.FrameReceived(link, welcome), 1.0)
     assert one.subscriber.link is None
     (close,) = [each for each in outputs if isinstance(each, events.Close)]
@@ -171,18 +165,14 @@ def test_an_expired_peer_may_only_receive_ack_and_renew(
 
 @pytest.mark.parametrize("verb", VERBS)
 @pytest.mark.parametrize("parent", ["mic", "ic", "shell"])
-def test_an_expired_peer_may_request_only_a_certificate(
-    made: cluster.Cluster, parent: str, verb: str
-) -> None:
+def test_an_expired_peer_may_request_only_a_certificate(made: cluster.Cluster, parent: str, verb: str) -> None:
     served = machine(made, parent)
     if isinstance(served, core.Shell) or parent == "ic":
         cluster.linked_upwards(served, made)  # type: ignore[arg-type]  # MIC has no parent
     shown = cluster.proof("n2", expired=True)
     cluster.come(served, 1, cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"), shown=shown)
     outputs = cluster.hear(served, 1, messages.Ask(1, verb, "", True, b"x"))
-    refused = [
-        one.code for one in cluster.sent_frames(outputs, messages.Answer) if isinstance(one, messages.Answer)
-    ]
+    refused = [one.code for one in cluster.sent_frames(outputs, messages.Answer) if isinstance(one, messages.Answer)]
     if verb in ALLOWED_WHEN_EXPIRED and parent != "shell":
         assert refused == []
         relayed = [one for one in cluster.sent_frames(outputs, messages.Ask) if isinstance(one, messages.Ask)]
@@ -246,7 +236,7 @@ def test_no_peer_can_report_for_a_revoked_server(made: cluster.Cluster) -> None:
     assert not facts.links
 
 
-# --- objects that do not verify -----------------------------------------------------------------------------------------
+# --- objects that do not verify ---------------------------------------------------------------------------------------
 
 
 def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_lasts(
@@ -260,13 +250,9 @@ def test_a_failed_verification_is_reported_once_and_shown_while_its_connection_l
     notes: list[object] = []
     for _ in range(5):
         notes += [
-            each
-            for each in cluster.hear(one, link, messages.Offer((raw,), None))
-            if isinstance(each, events.LogEntry)
+            each for each in cluster.hear(one, link, messages.Offer((raw,), None)) if isinstance(each, events.LogEntry)
         ]
-    refused = [
-        each for each in notes if isinstance(each, events.LogEntry) and each.phrase == "rejected an object"
-    ]
+    refused = [each for each in notes if isinstance(each, events.LogEntry) and each.phrase == "rejected an object"]
     assert len(refused) == 1
     assert "object is invalid" in one.verifier.last_rejection_reason
     one.handle(events.Disconnected(link, "closed"), 3.0)
@@ -297,9 +283,7 @@ def test_foreign_mixed_or_rolled_back_objects_are_rejected_and_the_last_good_sta
         raws = (record.raw, made.sign(objects.Kind.TARGET, msgspec.structs.replace(target, **changed)))
     outputs = cluster.hear(one, link, messages.Offer(raws, None))
     assert not [
-        each
-        for each in outputs
-        if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
+        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
     ]
     assert one.content.target is before
 

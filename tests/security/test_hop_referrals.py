@@ -94,9 +94,7 @@ def test_only_an_ip_address_or_host_name_with_a_port_is_dialled(made, address, p
 def test_referrals_are_limited_and_not_transitive(made):
     def answer(place):
         first = 100 if place[0] == MIC.address else 200
-        return standby(*(msgspec.structs.replace(OTHER, address=f"10.9.0.{first + n}") for n in range(50)))(
-            place
-        )
+        return standby(*(msgspec.structs.replace(OTHER, address=f"10.9.0.{first + n}") for n in range(50)))(place)
 
     found, _ = dialled(made, answer)
     referred = {address for address, _ in found} - {MIC.address}

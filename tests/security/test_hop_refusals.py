@@ -11,9 +11,7 @@ SHELL, SID = cluster.KINDS.SHELL, cluster.sid
 
 
 def rows(outputs: tuple[object, ...]) -> dict[str, messages.Row]:
-    return {
-        row.server: row for rollup in cluster.sent_frames(outputs, messages.Rollup) for row in rollup.rows
-    }
+    return {row.server: row for rollup in cluster.sent_frames(outputs, messages.Rollup) for row in rollup.rows}
 
 
 def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_connects() -> None:

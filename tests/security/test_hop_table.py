@@ -426,8 +426,6 @@ def test_before_the_welcome_a_parent_can_send_no_request(made: cluster.Cluster) 
         dials = [one for one in served.subscriber.set_parents(better, 5.0) if isinstance(one, events.Dial)]
         candidate = names.LinkId(901)
         served.handle(events.Opened(dials[0].dial, candidate, cluster.sid("c2"), cluster.proof("c2")), 5.0)
-        outputs = served.handle(
-            events.FrameReceived(candidate, messages.Ask(1, "status", "", True, b"")), 5.0
-        )
+        outputs = served.handle(events.FrameReceived(candidate, messages.Ask(1, "status", "", True, b"")), 5.0)
         assert outcome(outputs) == "nothing"
         assert served.subscriber.link == link

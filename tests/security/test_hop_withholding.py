@@ -92,9 +92,7 @@ def test_a_month_old_heartbeat_does_not_count(made: cluster.Cluster) -> None:
 
 
 @pytest.mark.parametrize("child", ["ic", "shell"])
-def test_only_the_coordinators_signature_activates_a_prepared_revision(
-    made: cluster.Cluster, child: str
-) -> None:
+def test_only_the_coordinators_signature_activates_a_prepared_revision(made: cluster.Cluster, child: str) -> None:
     """A relay may alter the target as it likes; it cannot sign it."""
     one = made.ic() if child == "ic" else made.shell()
     link = cluster.linked_upwards(one, made)
@@ -110,9 +108,7 @@ def test_only_the_coordinators_signature_activates_a_prepared_revision(
     forged = msgspec.msgpack.encode(envelope)
     outputs = cluster.hear(one, link, messages.Offer((made.content.record.raw, forged), None))
     assert not [
-        each
-        for each in outputs
-        if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
+        each for each in outputs if isinstance(each, events.Store | events.Accepted | object_verifier.ContentStored)
     ]
     assert one.content.target is before
     assert "object is invalid" in one.verifier.last_rejection_reason
@@ -149,13 +145,7 @@ async def test_nothing_private_is_served_to_anybody() -> None:
             tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], messages.Pull(digest, "", 0)))
         assert [one for one in tree.sent if isinstance(one.frame, messages.Chunk)] == []
         for verb in ("/private/term", "kv.get", "store.get", "private", "servers.renew"):
-            tree.feed(
-                events.FrameReceived(
-                    tree.links[mic_world.FIRST], messages.Ask(9, verb, "", True, b"/private/")
-                )
-            )
-        await mic_world.until(
-            lambda: len([s for s in tree.sent if isinstance(s.frame, messages.Answer)]) == 5
-        )
+            tree.feed(events.FrameReceived(tree.links[mic_world.FIRST], messages.Ask(9, verb, "", True, b"/private/")))
+        await mic_world.until(lambda: len([s for s in tree.sent if isinstance(s.frame, messages.Answer)]) == 5)
         answers = [one.frame for one in tree.sent if isinstance(one.frame, messages.Answer)]
         assert all(one.code for one in answers)

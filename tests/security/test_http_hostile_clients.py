@@ -139,12 +139,15 @@ async def test_a_method_that_no_route_has_does_nothing(method: str) -> None:
 
 SMUGGLED = {
     "two lengths": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Length: 2", "Content-Length: 40") + b"{}",
-    "length and chunks": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Length: 2", "Transfer-Encoding: chunked") + b"{}",
+    "length and chunks": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Length: 2",
+    "Transfer-Encoding: chunked") + b"{}",
     "a strange coding": head(f"POST {CFG}/rollback HTTP/1.1", "Transfer-Encoding: xchunked") + b"0\r\n\r\n",
     "a negative length": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Length: -1") + b"{}",
     "a length with a sign": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Length: +2") + b"{}",
-    "a chunk of no size": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Type: application/json", "Transfer-Encoding: chunked") + b"zz\r\n{}\r\n",
-    "a chunk size without end": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Type: application/json", "Transfer-Encoding: chunked") + b"0" * 70_000,
+    "a chunk of no size": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Type: application/json",
+    "Transfer-Encoding: chunked") + b"zz\r\n{}\r\n",
+    "a chunk size without end": head(f"POST {CFG}/rollback HTTP/1.1", "Content-Type: application/json",
+    "Transfer-Encoding: chunked") + b"0" * 70_000,
     "a folded header": head("GET /livez HTTP/1.1", "X-A: 1", " Authorization: Bearer x"),
     "a space before the colon": head("GET /livez HTTP/1.1", "Authorization : Bearer x"),
     "a bare newline": b"GET /livez HTTP/1.1\nHost: x\nX: \x00\n\n",
@@ -242,9 +245,7 @@ async def closed(stream: anyio.abc.ByteStream) -> bool:
 
 
 @pytest.mark.parametrize("payload", [b"", b"G", b"GET /livez HTTP/1.1\r\nHost: x\r\nX-A: "])
-async def test_a_connection_that_asks_nothing_is_closed(
-    payload: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_connection_that_asks_nothing_is_closed(payload: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "HEAD_S", 0.3)
     async with serving() as served, await anyio.connect_tcp(ADDRESS, served.port) as stream:
         if payload:
@@ -405,13 +406,9 @@ async def test_no_token_reaches_a_log_whatever_fails(caplog: pytest.LogCaptureFi
     async with serving() as served:
         served.mic.answers = dict.fromkeys(served.mic.answers, RuntimeError("broke"))
         await served.say(
-            head(
-                f"GET {CFG}/status?{TOKEN}=1 HTTP/1.1", f"Authorization: Bearer {TOKEN}", "Connection: close"
-            )
+            head(f"GET {CFG}/status?{TOKEN}=1 HTTP/1.1", f"Authorization: Bearer {TOKEN}", "Connection: close")
         )
-        await served.say(
-            head(f"GET {CFG}/status HTTP/1.1", f"Authorization: Bearer {TOKEN}", "Connection: close")
-        )
+        await served.say(head(f"GET {CFG}/status HTTP/1.1", f"Authorization: Bearer {TOKEN}", "Connection: close"))
         for bad in ("bad", "GET / HTTP/1.1\r\nX: \x7f\x01"):
             await served.say(head(bad, f"Authorization: Bearer {TOKEN}"))
             await served.say(head("GET / HTTP/1.1", f"Authorization: Bearer {TOKEN}\x01"))

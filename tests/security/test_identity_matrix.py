@@ -173,9 +173,7 @@ SCOPES = {
 
 def test_every_verb_has_a_row() -> None:
     assert EXPECTED.keys() | FOR_ANYONE == set(Verb)
-    assert {
-        verb for verb, row in routes.BY_VERB.items() if permissions.minimum_rank(row) is None
-    } == FOR_ANYONE
+    assert {verb for verb, row in routes.BY_VERB.items() if permissions.minimum_rank(row) is None} == FOR_ANYONE
 
 
 async def world_with(rank: accounts.Rank, domain: str) -> tuple[people_world.World, service.Mic, str]:
@@ -208,9 +206,7 @@ async def refused(world: people_world.World, served: service.Mic, token: str) ->
 async def test_rank_and_domain_decide(rank: accounts.Rank, domain: str) -> None:
     world, served, token = await world_with(rank, domain)
     expected = {
-        verb: "not_allowed"
-        for verb, row in EXPECTED.items()
-        if rank < row.least or (row.master and domain != MASTER)
+        verb: "not_allowed" for verb, row in EXPECTED.items() if rank < row.least or (row.master and domain != MASTER)
     }
     assert await refused(world, served, token) == expected
 
@@ -287,9 +283,7 @@ async def test_an_unauthenticated_client_can_open_no_stream(text: str) -> None:
     world = people_world.World()
     served, _ = await world.begun()
     if text == "\ud800":
-        call = msgspec.msgpack.encode(base.Call("", "10.9.9.9", "q", b"{}")).replace(
-            b"\xa0", b"\xa3\xed\xa0\x80", 1
-        )
+        call = msgspec.msgpack.encode(base.Call("", "10.9.9.9", "q", b"{}")).replace(b"\xa0", b"\xa3\xed\xa0\x80", 1)
         assert (await served.handle_request(Verb.STATUS, messages.ChildKind.WS, call))[0] == "protocol"
         return
     assert await refused(world, served, text) == dict.fromkeys(EXPECTED, "unauthenticated")

@@ -42,9 +42,7 @@ class Server:
         )
         self.output = root / "servershell.log"
         self.context = root / "home" / "contexts.yaml"
-        contexts.write_context(
-            self.context, "c1", f"https://{ADDRESS}:8443", self.made.ca_pem, self.made.token.text
-        )
+        contexts.write_context(self.context, "c1", f"https://{ADDRESS}:8443", self.made.ca_pem, self.made.token.text)
         self.process: subprocess.Popen[bytes] | None = None
         self._keys: dict[str, list[bytes]] = {}
 
@@ -137,9 +135,7 @@ def request_status(server: Server, token: str) -> int:
         ADDRESS, 8443, context=tls.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
     )
     try:
-        connection.request(
-            "GET", "/api/admin/v1/whoami", headers={"Authorization": f"Bearer {token}", "X-Bad": token}
-        )
+        connection.request("GET", "/api/admin/v1/whoami", headers={"Authorization": f"Bearer {token}", "X-Bad": token})
         return connection.getresponse().status
     finally:
         connection.close()
@@ -207,9 +203,7 @@ def test_nothing_below_the_directory_is_for_anybody_else(server: Server) -> None
     assert server.context.lstat().st_mode & 0o077 == 0
 
 
-def joining(
-    server: Server, line: str, at: str, directory: pathlib.Path, *more: str
-) -> "subprocess.Popen[bytes]":
+def joining(server: Server, line: str, at: str, directory: pathlib.Path, *more: str) -> "subprocess.Popen[bytes]":
     """The real command, with the command line written as a user would type it."""
     command = pathlib.Path(sys.executable).with_name("tiercast")
     words = [str(command), "server", "join", line, "--at", at, "--dir", str(directory), *more]
@@ -228,17 +222,13 @@ def line_made(server: Server) -> str:
         connection.close()
 
 
-def test_a_join_line_is_hidden_while_it_is_used_and_leaves_no_trace(
-    server: Server, tmp_path: pathlib.Path
-) -> None:
+def test_a_join_line_is_hidden_while_it_is_used_and_leaves_no_trace(server: Server, tmp_path: pathlib.Path) -> None:
     line = line_made(server)
     secret = join_lines.parse(line).secret
     spellings = [secret.encode(), bytes.fromhex(secret), base64.b64encode(bytes.fromhex(secret)).rstrip(b"=")]
     with socket.create_server((ADDRESS, 0)) as silent:
         silent.settimeout(DEADLINE_S)
-        waiting = joining(
-            server, line, f"{ADDRESS}:{silent.getsockname()[1]}", tmp_path / "never", "--timeout", "1s"
-        )
+        waiting = joining(server, line, f"{ADDRESS}:{silent.getsockname()[1]}", tmp_path / "never", "--timeout", "1s")
         with silent.accept()[0]:  # it has begun to ask, and waits
             for name in ("cmdline", "environ"):
                 seen = pathlib.Path(f"/proc/{waiting.pid}/{name}").read_bytes()

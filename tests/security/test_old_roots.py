@@ -1,4 +1,5 @@
-"""After a rotation of the CA has ended: a certificate of the old one opens nothing, and what it had opened ends, with no restart.
+"""After a rotation of the CA has ended: a certificate of the old one opens nothing, and what it had opened ends, with
+no restart.
 
 The other ports have the same in other places: those where no certificate is requested (the join endpoint, WS) show a
 certificate of the newest CA (`test_ws_certificate`), and the sockets of a machine know no certificates.
@@ -80,11 +81,7 @@ class Silent:
 
     def handle(self, event: object, _now: float) -> tuple[object, ...]:
         self.received.append(event)
-        return (
-            (events.Authenticated(event.link),)
-            if isinstance(event, events.ChildConnected | events.Opened)
-            else ()
-        )
+        return (events.Authenticated(event.link),) if isinstance(event, events.ChildConnected | events.Opened) else ()
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[object, ...]:
         return ()
@@ -145,15 +142,11 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
         one = driver.Driver(machine, env, lambda _output: None)
         parent = events.Parent(names.ServerName("parent"), ADDRESS, server.port)
         one.act((events.Dial(1, parent, 0.0),))
-        await conditions.eventually(
-            lambda: any(isinstance(event, events.Opened) for event in machine.received)
-        )
+        await conditions.eventually(lambda: any(isinstance(event, events.Opened) for event in machine.received))
         own.trust(rotation.roots[1:])
         await conditions.eventually(machine.gone)
         one.act((events.Dial(2, parent, 0.0),))
-        await conditions.eventually(
-            lambda: any(isinstance(event, events.DialFailed) for event in machine.received)
-        )
+        await conditions.eventually(lambda: any(isinstance(event, events.DialFailed) for event in machine.received))
         await one.close("the test ends")
         await server.close("the test ends")
 
@@ -183,17 +176,14 @@ class Member:
 
     def __init__(self, directory: pathlib.Path, rotation: Rotation) -> None:
         members = [
-            membership.MemberId(f"t{number}", server, ADDRESS)
-            for number, server in enumerate((PARENT, CHILD), 1)
+            membership.MemberId(f"t{number}", server, ADDRESS) for number, server in enumerate((PARENT, CHILD), 1)
         ]
         self.members = tuple(one.member for one in members)
         self.rotation = rotation
         self.own = rotation.own(rotation.new, PARENT)
         first = rotation.old.initial_trust_bundle()
         body = signing.Keyring.from_trusted_bundle(first, CLUSTER).body
-        content = mirror.Content(
-            mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots))
-        )
+        content = mirror.Content(mirror.SignedTrust(first, msgspec.structs.replace(body, roots=rotation.roots)))
         root = disk.DirectoryDisk(directory)
         local_state = server_state.ServerState(root, self.own.identity, first, content, None, self.own)
         group = member_setup.group_settings(
@@ -203,9 +193,7 @@ class Member:
         addresses = {self.members[0]: (ADDRESS, self.port), self.members[1]: (ADDRESS, other)}
         placed = msgspec.structs.replace(group, addresses=addresses)
         self.received = test_store_hostile_peers.FrameRecorder()
-        self.transport = transport.Transport(
-            self.members[0], CLUSTER, placed, self.received, clock.SystemRandom()
-        )
+        self.transport = transport.Transport(self.members[0], CLUSTER, placed, self.received, clock.SystemRandom())
 
     async def come(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """As the other one, with a certificate of the old CA."""
@@ -266,7 +254,9 @@ class Context:
 
 @pytest.mark.anyio
 async def test_etcds_api_asks_with_every_request_for_the_key_and_the_ca_of_the_machine() -> None:
-    """Whoever had the old CA's key could make itself a certificate of any server; of that only the name was looked at."""
+    """Whoever had the old CA's key could make itself a certificate of any server; of that only the name was
+    looked at.
+    """
     world = mic_world.World()
     async with world.running() as (served, _tree):
         key = certificates.new_key()

@@ -25,21 +25,17 @@ READ_ONLY = {
 
 def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
     unsigned = {
-        name
-        for name, row in operations.TABLE.items()
-        if operations.SenderKind.PARENT in row.senders and not row.signed
+        name for name, row in operations.TABLE.items() if operations.SenderKind.PARENT in row.senders and not row.signed
     }
     assert unsigned - READ_ONLY == {"boot", "reject-copy", "interim"}, (
-        "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` frame, "
-        "and `interim` no more than an offer, whose objects the server verifies"
+        "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` "
+        "frame, and `interim` no more than an offer, whose objects the server verifies"
     )
 
 
 @pytest.mark.parametrize("sender", [operations.SenderKind.PEER, operations.SenderKind.RELAY_CHILD])
 def test_no_server_agent_handles_a_request_from_another_server(sender):
-    handlers = {
-        row.handler for name, row in operations.TABLE.items() if operations.find_permitted(name, sender)
-    }
+    handlers = {row.handler for name, row in operations.TABLE.items() if operations.find_permitted(name, sender)}
     assert handlers
     assert operations.HandlingComponent.AGENT not in handlers
 

@@ -49,11 +49,7 @@ class ApiUnderTest:
         self._base = base
 
     async def send(self, method: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
-        data = (
-            io.BytesIO(body if isinstance(body, bytes) else json.dumps(body).encode())
-            if body is not None
-            else None
-        )
+        data = io.BytesIO(body if isinstance(body, bytes) else json.dumps(body).encode()) if body is not None else None
         sent = {
             "Authorization": f"Bearer {self.world.token.text}",
             "Content-Type": "application/json",
@@ -181,9 +177,19 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
 
 @pytest.mark.parametrize(
     "query",
-    ["since=yesterday", "limit=-1", "limit=1e3", "before=x", "oldest_first=maybe", "wait=9q", "limit=1&limit=2", "hwo=a",
-     f"password={SECRET}", "after=99999999999999999999"],
-)  # fmt: skip
+    [
+        "since=yesterday",
+        "limit=-1",
+        "limit=1e3",
+        "before=x",
+        "oldest_first=maybe",
+        "wait=9q",
+        "limit=1&limit=2",
+        "hwo=a",
+        f"password={SECRET}",
+        "after=99999999999999999999",
+    ],
+)
 async def test_a_question_about_the_audit_that_cannot_be_read_is_refused(query: str) -> None:
     async with serving() as running:
         status, current_status = await running.send("GET", f"/audit?{query}")
@@ -204,9 +210,7 @@ async def test_a_password_in_the_wrong_field_is_in_no_log_and_not_in_the_audit(
         for header in ("Basic dmljOnNlY3JldA==", f"Bearer {SECRET}", "Bearer tca_x\ty", "Bearer"):
             assert (await running.send("GET", "/whoami", Authorization=header))[0] == 401
     logged = "".join(
-        f"{record.getMessage()}{vars(record)}"
-        for record in caplog.records
-        if record.name.startswith("tiercast")
+        f"{record.getMessage()}{vars(record)}" for record in caplog.records if record.name.startswith("tiercast")
     )
     assert "password" not in logged
     assert SECRET not in logged

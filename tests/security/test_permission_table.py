@@ -157,9 +157,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
 
 @pytest.mark.anyio
 async def test_whatever_the_router_serves_has_a_row_and_nothing_else_is_served() -> None:
-    app = server.application(
-        fake_mic.FakeUpstream(), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics()
-    )
+    app = server.application(fake_mic.FakeUpstream(), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
     served = {
         (route.method, route.resource.canonical)
         for route in app.router.routes()

@@ -72,10 +72,7 @@ class Server:
 
     def snapshot(self):
         paths = (self.guarded, *self.guarded.rglob("*"))
-        return {
-            path: (path.stat().st_mode, path.stat().st_uid, path.is_file() and path.read_bytes())
-            for path in paths
-        }
+        return {path: (path.stat().st_mode, path.stat().st_uid, path.is_file() and path.read_bytes()) for path in paths}
 
 
 @pytest.fixture
@@ -183,9 +180,7 @@ OPERATIONS = {
     try_files: (*FOLDERS, "files/.shop.json"),
     lambda server: server.files.changed_names(FILES): (*FOLDERS, "files/shop/shop.conf"),
     lambda server: server.hand_over("nobody"): (*FOLDERS, "data"),
-    lambda server: accounts.make_traversable(
-        server.files.directory, server.layout.root, server.state
-    ): FOLDERS,
+    lambda server: accounts.make_traversable(server.files.directory, server.layout.root, server.state): FOLDERS,
     record_success: ("files", "files/.shop.done", "files/.shop.done.new"),
     mark: ("files", "files/.data", "files/.data.new", "files/.fingerprint", "data", "data/.tiercast-marker"),
     record_stop: ("files", "files/.stopped"),
@@ -332,9 +327,7 @@ def test_a_program_cannot_supply_the_records_of_a_core_role(server):
     (server.layout.state / "relay").mkdir()
     for name in ("relay", "shop"):
         (server.layout.state / name / "head").touch()
-    assert safe_files.find_core_role_files(server.layout.state, "head") == [
-        server.layout.state / "relay" / "head"
-    ]
+    assert safe_files.find_core_role_files(server.layout.state, "head") == [server.layout.state / "relay" / "head"]
 
 
 @pytest.mark.parametrize("kind", ["link to a folder", "link to a file", "fifo"])
@@ -377,9 +370,7 @@ def test_the_check_of_a_command_reveals_nothing_that_is_closed_to_its_user(serve
     with testing.Node(process_type.TYPE, server.layout.root) as node:
         with pytest.raises(role.RoleRefusedError) as refusal:
             node.start(params)
-        assert refusal.value.detail.startswith(
-            f"the user daemon has no permission to reach or execute {closed}"
-        )
+        assert refusal.value.detail.startswith(f"the user daemon has no permission to reach or execute {closed}")
         with pytest.raises(role.RoleRefusedError) as refusal:
             node.start({**params, "command": [name], "environment": {"PATH": str(server.guarded)}})
         assert refusal.value.code == "command_missing"

@@ -24,9 +24,7 @@ from tests.released import formats
 CLUSTER = names.ClusterId("acme")
 MIC, RETIRED, OUTSIDER = (signing.Signer(CLUSTER, bytes([number]) * 32) for number in (1, 2, 3))
 ABROAD = signing.Signer(names.ClusterId("other"), bytes([1]) * 32)
-TRUST = signing.TrustBody(
-    1, 1, (RETIRED.unendorsed_key(), MIC.unendorsed_key()), (), retired=(RETIRED.key_id,)
-)
+TRUST = signing.TrustBody(1, 1, (RETIRED.unendorsed_key(), MIC.unendorsed_key()), (), retired=(RETIRED.key_id,))
 BODY = b"{}"
 DIGEST = encoding.digest_of(BODY)
 RECORD = objects.Record(1, 2, "", DIGEST, len(BODY), "admin", "", 0.0)
@@ -118,9 +116,7 @@ def test_a_pair_is_accepted_or_refused_as_if_both_signatures_were_checked(
 def test_one_signature_is_checked_for_a_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[str] = []
     honest = signing._check
-    monkeypatch.setattr(
-        signing, "_check", lambda key, envelope: (checked.append(envelope.kind), honest(key, envelope))
-    )
+    monkeypatch.setattr(signing, "_check", lambda key, envelope: (checked.append(envelope.kind), honest(key, envelope)))
     signed = signed_revision.sign_target(MIC, TARGET, mirror.SignedRecord(HONEST, RECORD))
     assert taken(HONEST, signed.raw)[1].target == signed
     assert checked == ["target"]

@@ -86,7 +86,8 @@ def abandoned_handshake():
 
 
 FAULTS = (
-    noise_for_a_handshake, altered_record, data_behind_the_end, foreign_certificate, no_certificate, abandoned_handshake,
+    noise_for_a_handshake, altered_record, data_behind_the_end, foreign_certificate, no_certificate,
+    abandoned_handshake,
 )  # fmt: skip
 SIZE = st.sampled_from((1, 4, 5, 6, 100, 2000, RECORD - 1, RECORD, RECORD + 1, RECORD + 22, 5 * RECORD))
 

@@ -85,9 +85,7 @@ class Checks:
 
     def configured(self, who: str, version: names.Version, digest: names.Digest) -> None:
         """A leaf begins to act on this."""
-        self.expect(
-            self.issued.get(version) == digest, "I2", f"{who} runs {version} {digest} that nobody issued"
-        )
+        self.expect(self.issued.get(version) == digest, "I2", f"{who} runs {version} {digest} that nobody issued")
 
     def accepted(self, tier: str, version: names.Version) -> None:
         """This tier's disk says so, or its machine."""
@@ -129,9 +127,7 @@ class Checks:
 
     # --- stages and unconfirmed revisions -------------------------------------------------------------------------
 
-    def runs_one(
-        self, server: names.ServerName, views: set[names.Digest], wanted: names.Digest, now: float
-    ) -> None:
+    def runs_one(self, server: names.ServerName, views: set[names.Digest], wanted: names.Digest, now: float) -> None:
         """All nodes of a server run the revision that its ServerShell runs, except for a moment."""
         if views <= {wanted}:
             self._mixed.pop(server, None)
@@ -139,17 +135,13 @@ class Checks:
         since = self._mixed.setdefault(server, now)
         self.expect(now - since <= LATE_S, "one", f"{server} runs {views}, not {wanted}, since {since:.1f}")
 
-    def in_time(
-        self, server: names.ServerName, views: set[names.Digest], target: objects.Target, now: float
-    ) -> None:
+    def in_time(self, server: names.ServerName, views: set[names.Digest], target: objects.Target, now: float) -> None:
         """No server runs an unconfirmed revision for longer than it may."""
         if target.unconfirmed is None or target.active.digest not in views:
             return
         since = self._trials.setdefault((server, target.version), now)
         late = now - since - target.unconfirmed.seconds
-        self.expect(
-            late <= LATE_S, "trial", f"{server} still runs {target.version}, unconfirmed since {since:.1f}"
-        )
+        self.expect(late <= LATE_S, "trial", f"{server} still runs {target.version}, unconfirmed since {since:.1f}")
 
     # --- I5 -------------------------------------------------------------------------------------------------------
 
@@ -160,9 +152,7 @@ class Checks:
             return
         name = self.names[server]
         new = not reported or f"shell {name}" in self._lost or ack in map(_brief, reported)
-        self.expect(
-            new, "I5", f"{name} says two things: {_short(reported[0]) if reported else ''}, {_short(ack)}"
-        )
+        self.expect(new, "I5", f"{name} says two things: {_short(reported[0]) if reported else ''}, {_short(ack)}")
         reported.append(ack)
         if ack.level is messages.Level.RELEASED:
             left = [role for where, role in self.running if where == self.names[server]]
@@ -196,13 +186,11 @@ class Checks:
             for role, how in self.wanted(expected(observed, server)[1], name).items():
                 ended = self._ran.get((name, role), {}).get(how, 0.0)
                 fresh = ended is None or now - ended <= READY_AGE_S
-                self.expect(
-                    fresh, "I5", f"{role} of {name} counts as ready, and ended {now - (ended or 0):.1f} s ago"
-                )
+                self.expect(fresh, "I5", f"{role} of {name} counts as ready, and ended {now - (ended or 0):.1f} s ago")
 
     def counts(self, observed: convergence.Convergence) -> None:
-        """The counts kept row by row are those of a recount, and in their order; servers that should run the next revision
-        are counted apart.
+        """The counts kept row by row are those of a recount, and in their order; servers that should run the next
+        revision are counted apart.
         """
         recounted = {False: [0, 0, 0], True: [0, 0, 0]}
         for server, targeted in observed.targets.items():
@@ -226,7 +214,5 @@ class Checks:
             numbers[2] += 1
         for ahead, summary in ((False, observed.summary), (True, observed.expected.reached_servers_summary)):
             found = [summary.ready, summary.reachable, summary.asked]
-            self.expect(
-                found == recounted[ahead], "counts", f"{found}, recounted {recounted[ahead]}, ahead: {ahead}"
-            )
+            self.expect(found == recounted[ahead], "counts", f"{found}, recounted {recounted[ahead]}, ahead: {ahead}")
             self.expect(found == sorted(found), "counts", f"out of order: {found}")

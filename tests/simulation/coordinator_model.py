@@ -62,9 +62,7 @@ class CoordinatorModel:
         self._signers.append(new)
         self.content = self.content.with_object(mirror.SignedTrust(raw, body))
 
-    def enroll(
-        self, name: names.ServerName, former: objects.ParentAddress | None = None
-    ) -> mirror.SignedAdmission:
+    def enroll(self, name: names.ServerName, former: objects.ParentAddress | None = None) -> mirror.SignedAdmission:
         """A server that no revision names yet; `former` is where MIC was at that time."""
         server = names.ServerId(f"id-{name}")
         self._checks.names[server] = name
@@ -105,9 +103,7 @@ class CoordinatorModel:
         version = names.Version(1, self._revision)
         self._checks.issue(version, body)
         self.bodies.add(digest, body)
-        record = objects.Record(
-            1, self._revision, self.content.digest, digest, len(body), "admin", "", ISSUED_AT
-        )
+        record = objects.Record(1, self._revision, self.content.digest, digest, len(body), "admin", "", ISSUED_AT)
         self._expanded = expansion.expand(document)
         self._prepared = None
         self._place(document)
@@ -164,9 +160,7 @@ class CoordinatorModel:
         assert self._prepared is not None
         (document, pointer), self._prepared, self._early = self._prepared, None, None
         parent, rollout = self.content.digest, names.RolloutId(f"ro-{pointer.revision}")
-        record = objects.Record(
-            1, pointer.revision, parent, pointer.digest, pointer.size_bytes, "admin", "", ISSUED_AT
-        )
+        record = objects.Record(1, pointer.revision, parent, pointer.digest, pointer.size_bytes, "admin", "", ISSUED_AT)
         self._expanded = expansion.expand(document)
         self._place(document)
         self._target(objects.RevisionPointer(pointer.revision, pointer.digest), record, rollout)
@@ -199,9 +193,7 @@ class CoordinatorModel:
         assert self._expanded is not None
         sites = topology.site_by_server(self._expanded.document)
         self._targets = {
-            server: convergence.TargetServer(
-                one.content.name, one.content.site, one.content.name not in sites
-            )
+            server: convergence.TargetServer(one.content.name, one.content.site, one.content.name not in sites)
             for server, one in self.content.admissions.items()
             if one.content.state is objects.AdmissionState.PLACED
         }

@@ -251,6 +251,4 @@ def weather(rng: random.Random) -> network.Weather:
     slow = rng.choice((0.01, 0.05, 0.3))
     if rng.random() < 0.5:
         return network.Weather((0.0005, slow))
-    return network.Weather(
-        (0.0005, slow), rng.choice((0.0, 0.01, 0.05)), rng.choice((0.0, 0.02)), reliable=False
-    )
+    return network.Weather((0.0005, slow), rng.choice((0.0, 0.01, 0.05)), rng.choice((0.0, 0.02)), reliable=False)

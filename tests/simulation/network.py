@@ -1,7 +1,8 @@
 """Connections between processes: delay always, and by the weather loss, repetition, disorder, breaks and partitions.
 
-`reliable` weather is TCP: a partition holds frames back until it heals. Otherwise frames are lost, repeated and reordered
-within a connection, which TCP would never do: what heals that, heals everything. Unix sockets are always reliable.
+`reliable` weather is TCP: a partition holds frames back until it heals. Otherwise frames are lost, repeated and
+reordered within a connection, which TCP would never do: what heals that, heals everything. Unix sockets are always
+reliable.
 """
 
 from collections.abc import Callable
@@ -231,7 +232,9 @@ class Network:
                 self._pass(made, index, None)
 
     def silence(self, host: str) -> None:
-        """A router has forgotten the connections of this host with others: new ones work, and those are silent for ever."""
+        """A router has forgotten the connections of this host with others: new ones work, and those are silent for
+        ever.
+        """
         for made, index in self._ends.values():
             if made.ends[index].process.host == host and not made.local:
                 made.silent = True

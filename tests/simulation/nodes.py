@@ -73,9 +73,7 @@ class NodeProcess(process.Process):
                 self.act(self.machine.answer(link, number, ""))
             case events.AckReady(ack):
                 self.act(self.machine.report(ack, self.now))
-            case (
-                events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.NotifyConfigured()
-            ):
+            case events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.NotifyConfigured():
                 if output.name not in self.hosted:
                     self.hosted[output.name] = roles.Hosted(self.env, self, output.name)
                 self.hosted[output.name].perform(output)

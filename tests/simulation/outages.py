@@ -1,6 +1,6 @@
-"""What happens to machines and lines besides `faults`: disks without any room, a directory that takes nothing, machines that
-stand still, connections that fall silent for ever, power that fails under several servers at one moment, and a wall clock
-that is set.
+"""What happens to machines and lines besides `faults`: disks without any room, a directory that takes nothing, machines
+that stand still, connections that fall silent for ever, power that fails under several servers at one moment, and a
+wall clock that is set.
 """
 
 from collections.abc import Callable
@@ -35,9 +35,7 @@ class Outages(faults.Faults):
     def _some(self) -> list[servers.Server]:
         """Any subset, of one at least."""
         every = list(self._world.servers)
-        return [
-            self._world.servers[name] for name in self._rng.sample(every, self._rng.randint(1, len(every)))
-        ]
+        return [self._world.servers[name] for name in self._rng.sample(every, self._rng.randint(1, len(every)))]
 
     def fill_disks(self) -> None:
         """No file can be written there for a while, not even a small one."""

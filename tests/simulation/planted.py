@@ -47,9 +47,7 @@ def relay_acks_its_own_version(patch: pytest.MonkeyPatch) -> None:
     """An IC says of its servers that they are where it is itself."""
     honest = publisher.Publisher.record_acks
 
-    def take_acks(
-        self: publisher.Publisher, acks: publisher.Acks
-    ) -> list[tuple[names.ServerId, messages.AckState]]:
+    def take_acks(self: publisher.Publisher, acks: publisher.Acks) -> list[tuple[names.ServerId, messages.AckState]]:
         own = {"version": self.content.version, "digest": self.content.digest}
         return [(server, msgspec.structs.replace(ack, **own)) for server, ack in honest(self, acks)]
 
@@ -68,9 +66,7 @@ def acks_lost_among_others(patch: pytest.MonkeyPatch) -> None:
     honest = publisher.Publisher.record_acks
     patch.setattr(publisher.Publisher, "record_acks", lambda self, acks: honest(self, acks[:1]))
     of_group = publisher.Publisher.record_group
-    patch.setattr(
-        publisher.Publisher, "record_group", lambda self, ack, parts: of_group(self, ack, parts[:1])
-    )
+    patch.setattr(publisher.Publisher, "record_group", lambda self, ack, parts: of_group(self, ack, parts[:1]))
 
 
 def absent_servers_stay_ready(patch: pytest.MonkeyPatch) -> None:
@@ -126,7 +122,9 @@ def used_up_numbers(patch: pytest.MonkeyPatch) -> None:
 
 
 def parked_servers_keep_their_place(patch: pytest.MonkeyPatch) -> None:
-    """A server that has left runs its roles again once its disk is put back from a copy. One seed in a hundred shows it."""
+    """A server that has left runs its roles again once its disk is put back from a copy. One seed in a hundred shows
+    it.
+    """
     patch.setattr(
         placement,
         "is_placed",

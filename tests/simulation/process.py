@@ -159,9 +159,7 @@ class Process:
             case events.Store():
                 self._store(output)
             case events.Validate(digest, body, check):
-                self.env.engine.after(
-                    VALIDATION_S, lambda: self.feed(events.ValidationResult(digest, check(body)))
-                )
+                self.env.engine.after(VALIDATION_S, lambda: self.feed(events.ValidationResult(digest, check(body))))
             case events.LogEntry():
                 self.env.checks.noted(self.host, output)
                 facts = ", ".join(f"{name} {value}" for name, value in output.facts.items())

@@ -35,9 +35,7 @@ FAULTS = ("cut_line", "cut_power", "fill_disk", "fail_over", "republish", "tampe
 
 
 def content(trees):
-    return {
-        key: entry for tree in trees.values() for key, entry in hash_tree.difference(hash_tree.EMPTY, tree)
-    }
+    return {key: entry for tree in trees.values() for key, entry in hash_tree.difference(hash_tree.EMPTY, tree)}
 
 
 class Coordinator:
@@ -49,9 +47,7 @@ class Coordinator:
         self.publish()
 
     def publish(self):
-        self.origin = origin.Origin(
-            self.world.layout, self.world.history[-1].values(), len(self.world.history) - 1
-        )
+        self.origin = origin.Origin(self.world.layout, self.world.history[-1].values(), len(self.world.history) - 1)
 
     def snapshot(self, site):
         return self.origin.snapshot(site, self.signer, self.world.engine.now)
@@ -134,9 +130,7 @@ class Holder:
         assert stored >= self.seen, "a reader went backwards"
         self.seen = stored
         if current is not None:
-            assert tuple(current.trees) in [layout[self.site] for layout in LAYOUTS], (
-                "a reader saw another site's keys"
-            )
+            assert tuple(current.trees) in [layout[self.site] for layout in LAYOUTS], "a reader saw another site's keys"
             committed = self.world.committed(current.revision, tuple(current.trees))
             assert content(current.trees) == committed, "a reader saw keys that were never committed together"
             self.world.checked += 1
@@ -205,18 +199,12 @@ class World:
         self.coordinators[-1].publish()
 
     def tamper(self):
-        forged = messages.Patch(
-            PREFIXES[0], [hash_tree.Entry(PREFIXES[0] + b"0", b"forged", 1, 1, 1)], [], []
-        )
-        self._mischief.append(
-            lambda _, update: msgspec.structs.replace(update, patches=(*update.patches, forged))
-        )
+        forged = messages.Patch(PREFIXES[0], [hash_tree.Entry(PREFIXES[0] + b"0", b"forged", 1, 1, 1)], [], [])
+        self._mischief.append(lambda _, update: msgspec.structs.replace(update, patches=(*update.patches, forged)))
 
     def replay(self):
         """Send an old snapshot in full, as a parent that was restored from a backup could."""
-        self._mischief.append(
-            lambda site, _: self._whole(self.random.choice([u for s, u in self._heads if s == site]))
-        )
+        self._mischief.append(lambda site, _: self._whole(self.random.choice([u for s, u in self._heads if s == site])))
 
     def cross_sites(self):
         def of_other_site(site, _update):

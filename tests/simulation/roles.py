@@ -97,9 +97,7 @@ class Hosted:
         wait = self._env.engine.rng.uniform(low, high)
         self._env.engine.after(wait, lambda: act() if self._host.alive and life == self._life else None)
 
-    def _unless_cancelled(
-        self, act: Callable[[events.DesiredRole], None], wanted: events.DesiredRole
-    ) -> None:
+    def _unless_cancelled(self, act: Callable[[events.DesiredRole], None], wanted: events.DesiredRole) -> None:
         """Slow roles stand for the role types that can be cancelled."""
         if self._cancelled and _mode(wanted) is Mode.SLOW:
             self._host.answer(events.RoleCancelled(self._name))

@@ -9,8 +9,9 @@ FAULTS_S = 120.0
 FAULT_EVERY_S = 4.0
 REST_S = 8.0
 CONVERGE_S = 90.0
-"""Bound of the last phase: a role's restart back-off (30 s), a ready time-out of a role that a node still waits for, and
-the way of a change to and fro."""
+"""Bound of the last phase: a role's restart back-off (30 s), a ready time-out of a role that a node still waits for,
+and the way of a change to and fro.
+"""
 
 
 class Run:

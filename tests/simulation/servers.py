@@ -29,9 +29,7 @@ class ShellProcess(process.Process):
 
     machine: core.Shell
 
-    def __init__(
-        self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.ConfigCache
-    ) -> None:
+    def __init__(self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.ConfigCache) -> None:
         super().__init__(env, server.name, server.id, made, cache)
         self._server = server
         self._ledger = cache
@@ -59,9 +57,7 @@ class ShellProcess(process.Process):
         """At the address that the accepted document gives this server."""
         own, expanded = self.machine.admission, self.machine.expanded
         placed = (
-            topology.placement_of(expanded.document, own.name)
-            if own is not None and expanded is not None
-            else None
+            topology.placement_of(expanded.document, own.name) if own is not None and expanded is not None else None
         )
         address = "" if placed is None else placed.control_address
         if address == self._listens:
@@ -97,9 +93,7 @@ class ShellProcess(process.Process):
 
     def _begin_unconfirmed(self, version: names.Version) -> None:
         try:
-            self._ledger.record_unconfirmed(
-                effective.ConfirmationStart(version, self._server.machine, self.now)
-            )
+            self._ledger.record_unconfirmed(effective.ConfirmationStart(version, self._server.machine, self.now))
         except disk.PowerCutError:
             self.env.power_cut(self.host)
         except disk.FullError:
@@ -152,7 +146,9 @@ class Server:
     # --- ServerShell ----------------------------------------------------------------------------------------------
 
     def start(self, seed: mirror.Content | None = None, body: bytes = b"") -> None:
-        """ServerShell comes up, finds its disk, and adopts what runs; `seed` is what `init` leaves on the first server."""
+        """ServerShell comes up, finds its disk, and adopts what runs; `seed` is what `init` leaves on the
+        first server.
+        """
         if not self.up or (self.shell is not None and self.shell.alive):
             return
         try:

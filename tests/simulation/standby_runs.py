@@ -104,11 +104,11 @@ def strand(world, _rng):
 
 
 def force(world, rng):
-    """The administrator switches the holder's server off first, as the warning says, and it returns to a whole network."""
+    """The administrator switches the holder's server off first, as the warning says, and it returns to a
+    whole network.
+    """
     holder = world.record.holder
-    others = [
-        one for one in world.record.instances if one != holder and one.role in world.servers[one.server].roles
-    ]
+    others = [one for one in world.record.instances if one != holder and one.role in world.servers[one.server].roles]
     if world.now - world.faulty_at < 10.0 or not others or world.is_moving:
         return
     to = rng.choice(others)
@@ -212,11 +212,7 @@ def heal(world, _rng):
 def _server(world, rng):
     """Prefer the server of the active instance."""
     active = world.active()
-    return (
-        active.server
-        if active is not None and rng.random() < 0.5
-        else rng.choice(list(world.servers.values()))
-    )
+    return active.server if active is not None and rng.random() < 0.5 else rng.choice(list(world.servers.values()))
 
 
 WEIGHTS = {
@@ -237,11 +233,7 @@ def begin(seed):
     rng = random.Random(seed)
     servers = tuple(f"n{number}" for number in range(1, rng.choice((2, 2, 3, 3, 3, 4, 5)) + 1))
     order = rng.sample(servers, len(servers))
-    places = (
-        (tuple(order[:2]),)
-        if rng.random() < 0.2
-        else tuple((name,) for name in order[: rng.choice((2, 2, 3))])
-    )
+    places = (tuple(order[:2]),) if rng.random() < 0.2 else tuple((name,) for name in order[: rng.choice((2, 2, 3))])
     older = (rng.choice(servers),) if rng.random() < 0.1 else ()
     position, with_data = not older and rng.random() < 0.5, seed >= WITH_DATA
     is_new_group = with_data and len(places) > 1 and not older and rng.random() < 0.4
@@ -283,14 +275,10 @@ def play(seed, counts=None):
                 world.run(int(standby_world.RECOVERY_S))
         _finish(world)
     except ViolationError as violation:
-        raise ViolationError(
-            f"seed {seed} at {world.now:.0f}: {violation}; after {', '.join(history)}"
-        ) from None
+        raise ViolationError(f"seed {seed} at {world.now:.0f}: {violation}; after {', '.join(history)}") from None
     if counts is not None:
         counts.update(line.split()[1] for line in history)
-        counts.update(
-            {"seeds": 1, "writes": world.writes, "holders": world.record.fence % holders.FENCE_LEAP}
-        )
+        counts.update({"seeds": 1, "writes": world.writes, "holders": world.record.fence % holders.FENCE_LEAP})
 
 
 def _finish(world):

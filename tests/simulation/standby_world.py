@@ -1,8 +1,8 @@
 """A site with replicated programs, in virtual time, run by the shipped state machines for standbys.
 
-The coordinator, the voters, the role host's decisions and the planner of moves are the real ones. The network, the kernel
-and the program are modelled. The program acknowledges one write per second before it replicates that write, and, like
-redis, it keeps calling itself synced for a minute after its connection has gone silent.
+The coordinator, the voters, the role host's decisions and the planner of moves are the real ones. The network, the
+kernel and the program are modelled. The program acknowledges one write per second before it replicates that write, and,
+like redis, it keeps calling itself synced for a minute after its connection has gone silent.
 """
 
 import functools
@@ -155,9 +155,7 @@ class Program:
     def _stop(self, world):
         followers = [one for one in world.programs() if one.modes.present.active == self.server.address]
         if self.stops_at is None:
-            is_slow = any(
-                one.calls_itself_synced(world) and not world.replicates(self, one) for one in followers
-            )
+            is_slow = any(one.calls_itself_synced(world) and not world.replicates(self, one) for one in followers)
             patience_s = STOP_S + mode_tracker.HANDOVER_GRACE_S if self.modes.in_handover else STOP_S
             self.stops_at = world.now + min(SLOW_STOP_S if is_slow else 1.0, patience_s)
             # Some programs exit promptly whether or not their standby has everything. Only `position` reveals that.
@@ -240,9 +238,7 @@ class Server:
             old = self.roles.get(name, placed)
             self.program(name).must_stop |= old.params["stop"] != placed.params["stop"]
         self.roles, self.revision = roles, world.revision
-        self.site = site.Site(
-            "north", {name: one.address for name, one in world.servers.items()}, world.groups
-        )
+        self.site = site.Site("north", {name: one.address for name, one in world.servers.items()}, world.groups)
 
     def invited(self, world, name):
         group, known = self.site.contests.get(name), self.participants.get(name)
@@ -266,8 +262,7 @@ class Server:
     def restart_agent(self, now):
         self.run, self.intent = self.run + 1, succession.NO_INTENT
         self.participants = {
-            name: voting.Participant(self.name, self.run, one.vote, now)
-            for name, one in self.participants.items()
+            name: voting.Participant(self.name, self.run, one.vote, now) for name, one in self.participants.items()
         }
 
     def program(self, role):
@@ -297,9 +292,7 @@ class Server:
             for order in orders.items:
                 self.grant(order)
             programs = [self.program(one.role) for one in participant.local_instances()]
-            participant.observe(
-                orders, tuple(one.inspected(world, participant.record) for one in programs), world.now
-            )
+            participant.observe(orders, tuple(one.inspected(world, participant.record) for one in programs), world.now)
 
     def answer(self, world, message):
         """Respond to the coordinator."""
@@ -309,9 +302,7 @@ class Server:
                 if one.mode:
                     until_s = message.heard_s + one.lease_s if one.lease_s else 0.0
                     self.grant(voting.Order(one.role, one.mode, one.active, until_s))
-            return activity.Answer(
-                world.now, tuple(self.program(one.role).report(world) for one in decisions)
-            )
+            return activity.Answer(world.now, tuple(self.program(one.role).report(world) for one in decisions))
         for report in message.reports:
             record = report.vote.record
             if record.name not in self.participants:
@@ -378,9 +369,7 @@ class World:
     def _discover(self, server, name):
         """Poll the servers whose ids the record lacks."""
         own = server.participants[name]
-        for contact in (
-            () if server.drops_markers else list(site.unidentified_contacts(own, server.site, self.now))
-        ):
+        for contact in () if server.drops_markers else list(site.unidentified_contacts(own, server.site, self.now)):
             other = self.servers[contact.server]
             if other.acts and self.connected(server.name, other.name):
                 other.invited(self, name)
@@ -431,9 +420,7 @@ class World:
             for name, one in self.servers.items()
             if name not in self.revoked
         }
-        fleet = electorate.Fleet(
-            contacts, {"north": tuple(self.servers)}, self.mic.can_vote, self.maintenance
-        )
+        fleet = electorate.Fleet(contacts, {"north": tuple(self.servers)}, self.mic.can_vote, self.maintenance)
         requests = {name: request for name, (request, until) in self.requests.items() if until > self.now}
         groups = dict(self.announced)
         for name, one in self.mic.participants.items():
@@ -468,9 +455,7 @@ class World:
         facts = {stateful.state_key(one.role, one.server): state for one, state in self.states().items()}
         absent = frozenset(name for name, one in self.servers.items() if not self.is_linked(one))
         observed = kinds.ObservedState({}, (), absent, stranded=self.stranded, facts=facts)
-        proposal = stateful.propose(
-            kinds.PlanInput(self.expanded, expansion.expand(self.goal), observed), self.goal
-        )
+        proposal = stateful.propose(kinds.PlanInput(self.expanded, expansion.expand(self.goal), observed), self.goal)
         skips_steps = proposal.document == self.goal and not proposal.notes  # rule D4 rejects that
         is_new = proposal.document != self.expanded.document
         if all(gate.is_met for gate in proposal.gates) and not skips_steps and is_new:
@@ -534,12 +519,8 @@ class World:
         return may_exit or self.now >= server.is_leaving + STOP_S + 14.0
 
     def _is_deciding(self):
-        known = [
-            one for server in self.servers.values() if server.acts for one in server.participants.values()
-        ]
-        return any(
-            one.vote.promised != records.NO_BALLOT for one in (*known, *self.mic.participants.values())
-        )
+        known = [one for server in self.servers.values() if server.acts for one in server.participants.values()]
+        return any(one.vote.promised != records.NO_BALLOT for one in (*known, *self.mic.participants.values()))
 
     def _host(self):
         for program in self.programs():
@@ -588,12 +569,7 @@ class World:
         is_unplanned = self.is_exempt or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
         if (self.floor | (0 if is_unplanned else self.required)) & ~program.data:
             raise ViolationError(f"acknowledged writes are lost: {program.instance} became active by {cause}")
-        if (
-            cause == holders.HANDOVER
-            and last is not None
-            and last.role != program.instance.role
-            and not is_unplanned
-        ):
+        if cause == holders.HANDOVER and last is not None and last.role != program.instance.role and not is_unplanned:
             self.switchovers -= 1
             if self.switchovers < 0:
                 raise ViolationError(f"a switchover to {program.instance} that nobody has requested")
@@ -609,12 +585,8 @@ class World:
         record = self.record
         voters, up = record.settings.voters, {name for name, one in self.servers.items() if one.acts}
         up |= {MIC} if self.mic_up else set()
-        known = {
-            name: one.participants.get(record.name) for name, one in (*self.servers.items(), (MIC, self.mic))
-        }
-        informed = {
-            name for name, one in known.items() if one is not None and one.record.terms == record.terms
-        }
+        known = {name: one.participants.get(record.name) for name, one in (*self.servers.items(), (MIC, self.mic))}
+        informed = {name for name, one in known.items() if one is not None and one.record.terms == record.terms}
         may_fail_over = math.inf not in {record.settings.lease_s, record.former_lease_s}
         for instance in {
             record.holder,
@@ -634,12 +606,8 @@ class World:
                 together = {instance.server, *majority}
                 if not together & informed:
                     continue  # these servers were cut off before they learned that they had become the voters
-                if together <= up and all(
-                    self.connected(*pair) for pair in itertools.combinations(together, 2)
-                ):
-                    raise ViolationError(
-                        f"no active instance although {sorted(together)} and {instance} are up"
-                    )
+                if together <= up and all(self.connected(*pair) for pair in itertools.combinations(together, 2)):
+                    raise ViolationError(f"no active instance although {sorted(together)} and {instance} are up")
 
     def _has_seen_stop(self, known):
         """Return whether the server of an instance knows that the holder's server was stopped on request."""

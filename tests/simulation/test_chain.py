@@ -39,16 +39,15 @@ def test_each_search_draws_a_new_seed_although_the_random_numbers_are_simulated(
         "from tests.simulation.linux import standard_library; standard_library.install(); "
         "from tests.support import seeds; import os; os.write(1, repr((seeds.draw(), seeds.draw())).encode())"
     )
-    first, second = (
-        subprocess.check_output([sys.executable, "-c", script], cwd=command_runs.ROOT) for _ in range(2)
-    )
+    first, second = (subprocess.check_output([sys.executable, "-c", script], cwd=command_runs.ROOT) for _ in range(2))
     assert first != second
 
 
 def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():
     registry.load()
     failing = scenario.parse(
-        "chain keys=1; branch name=b1 servers=3; branch name=b2; abort; release options=--now; cut_line site=b1 seconds=4; abort"
+        "chain keys=1; branch name=b1 servers=3; branch name=b2; abort; release options=--now; cut_line site=b1 "
+        "seconds=4; abort"
     )
 
     def play(one):

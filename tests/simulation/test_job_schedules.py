@@ -47,9 +47,7 @@ class Server:
 
     def step(self):
         if self.running is not None and self.time >= self.running[1]:
-            self.planner.finish(
-                msgspec.structs.replace(self.running[0], result=job_messages.SUCCEEDED), self.wall
-            )
+            self.planner.finish(msgspec.structs.replace(self.running[0], result=job_messages.SUCCEEDED), self.wall)
             self.running = None
         run = self.planner.start_next(self.wall, self.requests, f"{len(self.starts):016x}")
         self.disk = msgspec.json.encode(self.planner.record)

@@ -1,4 +1,5 @@
-"""The store moves to other members in the world of `raft_world`: while the old group crashes, loses and parts, and copies break.
+"""The store moves to other members in the world of `raft_world`: while the old group crashes, loses and parts, and
+copies break.
 
 The production core, journal, snapshots and copies run; only time, network and disks are made up.
 """
@@ -54,9 +55,7 @@ class Copy:
         if not node.up or node.incarnation != self.incarnation:
             self.sender = None
             return
-        frame = self.sender.next_frame(
-            copying.Source(self.world.names, node.core.log, node.applied, node.state)
-        )
+        frame = self.sender.next_frame(copying.Source(self.world.names, node.core.log, node.applied, node.state))
         if frame is None:
             self.sender = None if source.random() < 0.2 else self.sender
         elif source.random() < 0.03:
@@ -111,9 +110,7 @@ def begun(seed: int, ended: list[mvcc.State], late: int) -> raft_world.World:
         node.disk = store_disk.FakeFiles()
         identity = journal.Identity(raft_world.CLUSTER, node.name, world.names)
         random = store_disk.SeededRandom(seed + number)
-        recovery.create_from_snapshot(
-            node.disk, identity, random, copying.initial_snapshot(raft_world.CLUSTER, state)
-        )
+        recovery.create_from_snapshot(node.disk, identity, random, copying.initial_snapshot(raft_world.CLUSTER, state))
         if number < len(ended) - late:
             node.start()
         else:

@@ -1,4 +1,6 @@
-"""Disks of the store's members that go back in time: no acknowledged change is lost unnoticed, and there is no false alarm."""
+"""Disks of the store's members that go back in time: no acknowledged change is lost unnoticed, and there is no false
+alarm.
+"""
 
 import copy
 

@@ -70,9 +70,7 @@ RARE = {full_disks_count_as_written: 2, silence_is_no_reason: 4}
 
 @pytest.mark.system
 @pytest.mark.parametrize("bug", RARE)
-def test_a_planted_bug_is_found(
-    bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_planted_bug_is_found(bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     for seed in sorted(range(SEEDS_FOR_A_BUG), key=lambda seed: seed != RARE[bug]):
         try:

@@ -17,10 +17,15 @@ def test_readers_see_only_committed_snapshots_in_order_and_catch_up(seed):
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "finding"),
     [
-        (snapshot, "matching_trees", lambda trees, head: {p: trees.get(p, snapshot.hash_tree.EMPTY) for p in head.digests}, "never committed"),
+        (
+            snapshot,
+            "matching_trees",
+            lambda trees, head: {p: trees.get(p, snapshot.hash_tree.EMPTY) for p in head.digests},
+            "never committed",
+        ),
         (receiver.Receiver, "position", messages.NOWHERE, "backwards"),
     ],
-)  # fmt: skip
+)
 def test_the_simulation_finds_a_planted_bug(monkeypatch, owner, name, bug, finding):
     def run_worlds():
         for number in range(20):

@@ -58,9 +58,7 @@ def test_nothing_acknowledged_is_lost_and_every_property_of_raft_holds(
 
 def test_seeds_that_failed_once_with_small_files_hold(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "SEGMENT_BYTES", SEGMENT_BYTES)
-    lived(
-        6067
-    )  # a journal went on in a new file with a tail that was cut there, and a snapshot took the files before
+    lived(6067)  # a journal went on in a new file with a tail that was cut there, and a snapshot took the files before
 
 
 @pytest.mark.parametrize(
@@ -91,18 +89,14 @@ def test_a_snapshot_is_installed_after_entries_that_are_committed_along_with_it(
     world.blocked |= {(leader.name, behind.name), (behind.name, leader.name)}
     world.run(5.0)
     last, term = behind.core.log.last, leader.core.term
-    chunk = transfer.SnapshotSender(leader.disk, 1 << 20).read_chunk(
-        messages.SendChunk(behind.name, term, 0, None)
-    )
+    chunk = transfer.SnapshotSender(leader.disk, 1 << 20).read_chunk(messages.SendChunk(behind.name, term, 0, None))
     assert chunk is not None
     assert chunk.last
     assert chunk.end.index > last.index + 2
     entries = (world.log[last.index + 1], world.log[last.index + 2])
     behind.paused = True
     behind.enqueue_input(messages.Received(leader.name, chunk))
-    behind.enqueue_input(
-        messages.Received(leader.name, messages.AppendEntries(term, last, entries, last.index + 2, 0))
-    )
+    behind.enqueue_input(messages.Received(leader.name, messages.AppendEntries(term, last, entries, last.index + 2, 0)))
     behind.paused = False
     behind.process_inputs()
     world.run(5.1)

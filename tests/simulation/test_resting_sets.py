@@ -54,9 +54,7 @@ def test_a_steady_set_rests_and_stays_polled_until_a_report_is_overdue():
     assert all(site.takes_a_step(coordinating.STEADY_S + turn / 4) for turn in range(4))
 
 
-@pytest.mark.parametrize(
-    "event", [Steady.report, Steady.request, Steady.edit, Steady.maintain, Steady.downgrade]
-)
+@pytest.mark.parametrize("event", [Steady.report, Steady.request, Steady.edit, Steady.maintain, Steady.downgrade])
 def test_any_input_ends_the_rest_immediately(event):
     site = Steady()
     event(site)

@@ -1,4 +1,6 @@
-"""A standby group gets an active instance again when the server of its holder returns with a release that does not vote."""
+"""A standby group gets an active instance again when the server of its holder returns with a release that does not
+vote.
+"""
 
 import pytest
 

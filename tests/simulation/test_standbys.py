@@ -34,9 +34,7 @@ def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def separate(roles):
         moving = {
-            name: msgspec.structs.replace(one, group=None)
-            for name, one in roles.items()
-            if "standby_on" in one.params
+            name: msgspec.structs.replace(one, group=None) for name, one in roles.items() if "standby_on" in one.params
         }
         return rivals({**roles, **moving})
 
@@ -114,9 +112,7 @@ FAULTS = [
 @pytest.mark.system
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("plant", "seed", "violation"), FAULTS, ids=[one[0].__name__ for one in FAULTS])
-def test_the_runs_find_a_planted_fault(
-    monkeypatch: pytest.MonkeyPatch, plant, seed: int, violation: str
-) -> None:
+def test_the_runs_find_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant, seed: int, violation: str) -> None:
     plant(monkeypatch)
     found = (standby_runs.first_violation([one]) for one in range(seed, seed + 1000))
     assert any(violation in one for one in found)
@@ -149,9 +145,7 @@ MIC = standby_world.MIC
         (7, ("n1", "n2", "n3", "n4", "n5")),
     ],
 )
-def test_an_offline_site_keeps_its_active_instance_without_any_pause(
-    servers: int, voters: tuple[str, ...]
-) -> None:
+def test_an_offline_site_keeps_its_active_instance_without_any_pause(servers: int, voters: tuple[str, ...]) -> None:
     world = site(servers)
     assert world.record.settings.voters == voters
     world.partition([MIC])
@@ -227,9 +221,7 @@ def test_a_move_waits_until_the_link_to_its_standby_is_steady() -> None:
 def test_with_an_older_server_the_coordinator_decides_alone() -> None:
     world = site(3, released=("n2",))
     fleet = electorate.Fleet({}, {}, world.mic.can_vote)
-    assert electorate.coordinator_dependency_reason(world.groups["group:g"], world.record, fleet).endswith(
-        "runs on n2"
-    )
+    assert electorate.coordinator_dependency_reason(world.groups["group:g"], world.record, fleet).endswith("runs on n2")
     world.mic_up = False
     world.run(20)
     assert active(world) is None
@@ -405,9 +397,7 @@ def test_a_holder_that_keeps_crashing_after_a_power_cut_is_replaced() -> None:
 
 @pytest.mark.parametrize("position", [True, False])
 @pytest.mark.parametrize("is_replicating", [True, False])
-def test_a_standby_takes_over_from_a_stopped_server_only_with_all_writes(
-    position: bool, is_replicating: bool
-) -> None:
+def test_a_standby_takes_over_from_a_stopped_server_only_with_all_writes(position: bool, is_replicating: bool) -> None:
     world = site(3, position=position)
     if not is_replicating:
         world.replication_cuts.add(frozenset(("n1", "n2")))

@@ -34,9 +34,7 @@ def live(world: outage_world.World) -> None:
 
 
 @pytest.mark.parametrize("put_back", [False, True], ids=["", "old disks"])
-def test_outages_lose_nothing_and_stop_no_member(
-    put_back: bool, seed: int, request: pytest.FixtureRequest
-) -> None:
+def test_outages_lose_nothing_and_stop_no_member(put_back: bool, seed: int, request: pytest.FixtureRequest) -> None:
     worlds = []
     for number in range(WORLDS):
         played = world_seeds.world(seed, number)
@@ -96,9 +94,7 @@ BUGS = (said_before_synced, leads_without_room, no_room_for_votes, nothing_sent_
 
 
 @pytest.mark.parametrize("bug", world_seeds.sweep(BUGS, 2), ids=lambda bug: bug.__name__)
-def test_a_planted_bug_is_found(
-    bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_planted_bug_is_found(bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     bug(monkeypatch)
     for seed in sorted(range(SEEDS_FOR_A_BUG), key=lambda seed: seed != RARE.get(bug)):
         try:

@@ -12,9 +12,7 @@ FAULTS = (
 )
 
 
-@pytest.mark.parametrize(
-    ("kbit_per_s", "latency_s"), [(64, 0.05), (256, 0.02), (256, 0.3), (1000, 0.3), (8000, 0.01)]
-)
+@pytest.mark.parametrize(("kbit_per_s", "latency_s"), [(64, 0.05), (256, 0.02), (256, 0.3), (1000, 0.3), (8000, 0.01)])
 def test_a_transfer_fills_the_line_once_and_keeps_its_queue_short(kbit_per_s, latency_s):
     line = transfers.Line(kbit_per_s * 125, latency_s)
     site = transfers.Site(1, min(kbit_per_s * 125 * 90, 8_000_000), line, servers=2)
@@ -22,9 +20,7 @@ def test_a_transfer_fills_the_line_once_and_keeps_its_queue_short(kbit_per_s, la
     assert [server.installed == site.pack for server in site.servers] == [True, True]
     assert line.carried == len(site.pack)
     assert len(site.pack) / site.relay.finished_at >= 0.9 * line.bytes_per_s
-    assert (
-        line.longest_queue_s <= (limits.SILENT_S - limits.HEARTBEAT_S) / 2
-    )  # half of what a heartbeat may wait
+    assert line.longest_queue_s <= (limits.SILENT_S - limits.HEARTBEAT_S) / 2  # half of what a heartbeat may wait
 
 
 def test_servers_see_the_progress_of_their_relay():

@@ -19,9 +19,7 @@ def finished(branches):
     ("sites", "uplink_kbit_per_s", "line_kbit_per_s", "latency_s"),
     [(100, 20_000, 1_000_000, 0.001), (100, 20_000, 8000, 0.05), (20, 4000, 1_000_000, 0.001)],
 )
-def test_few_sites_at_a_time_fill_the_uplink_with_large_chunks(
-    sites, uplink_kbit_per_s, line_kbit_per_s, latency_s
-):
+def test_few_sites_at_a_time_fill_the_uplink_with_large_chunks(sites, uplink_kbit_per_s, line_kbit_per_s, latency_s):
     head_office = uplink.HeadOffice(PACK_BYTES, uplink_kbit_per_s)
     branches = head_office.add(sites, line_kbit_per_s, latency_s)
     assert head_office.run() <= 1.1 * head_office.needed_s

@@ -181,9 +181,7 @@ class MasterProcess(process.Process):
             self._numbers += 1
             self.pending[self._numbers], self.relays[self._numbers] = self.now, one.role
             number, link = self._numbers, one.link
-            self.call(
-                lambda now, n=number, to=link: self.machine.ask_relay(n, to, operations.CHECK.name, now)
-            )  # type: ignore[misc]
+            self.call(lambda now, n=number, to=link: self.machine.ask_relay(n, to, operations.CHECK.name, now))  # type: ignore[misc]
 
     def stop(self, done: Callable[[], None]) -> None:
         self._done = done

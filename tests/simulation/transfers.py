@@ -46,9 +46,7 @@ class Party:
     def start(self):
         self.connection = None
         if self.installed is None:
-            self.machine = transfer.Download(
-                messages.ArtifactRequest(DIGEST, "shop/2", self.bases), self.site.now
-            )
+            self.machine = transfer.Download(messages.ArtifactRequest(DIGEST, "shop/2", self.bases), self.site.now)
             self.perform(self.machine.begin())
 
     def later(self, delay_s, action, *arguments):

@@ -20,9 +20,7 @@ class Branch:
 
     def __init__(self, head_office, line, rank):
         self.head_office, self.line, self.rank = head_office, line, rank
-        self.machine = transfer.Download(
-            messages.ArtifactRequest(transfers.DIGEST, "shop/2"), head_office.now
-        )
+        self.machine = transfer.Download(messages.ArtifactRequest(transfers.DIGEST, "shop/2"), head_office.now)
         self.requests = collections.deque()
         self.is_sending = False
         self.dies_at = self.finished_at = math.inf

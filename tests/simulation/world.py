@@ -60,9 +60,7 @@ class World:
         self.applies = 0
         self.faults = 0
         self._frames: collections.Counter[str] = collections.Counter()
-        mic = objects.ParentAddress(
-            names.ServerName(documents.MASTER), documents.MIC_ADDRESS, limits.PORT_MIC
-        )
+        mic = objects.ParentAddress(names.ServerName(documents.MASTER), documents.MIC_ADDRESS, limits.PORT_MIC)
         self.model = coordinator_model.CoordinatorModel(self.checks, mic)
         self.servers: dict[str, servers.Server] = {}
         self.master: tiers.MasterProcess | None = None
@@ -77,17 +75,13 @@ class World:
         self.model.issue(first)
         seed = self.model.content
         own = {self.servers[documents.MASTER].id: seed.admissions[self.servers[documents.MASTER].id]}
-        self.servers[documents.MASTER].start(
-            msgspec.structs.replace(seed, admissions=own), model.canonical(first)
-        )
+        self.servers[documents.MASTER].start(msgspec.structs.replace(seed, admissions=own), model.canonical(first))
         self.engine.after(POLL_S, self._poll)
 
     def enroll(self, name: str, former: objects.ParentAddress | None = None) -> None:
         """A server with an identity; it is parked until a document names it. `former`: where MIC was at that time."""
         admission = self.model.enroll(names.ServerName(name), former)
-        made = servers.Server(
-            self.env, admission, documents.address(name), self.model.content.trust.raw, self._service
-        )
+        made = servers.Server(self.env, admission, documents.address(name), self.model.content.trust.raw, self._service)
         self.servers[name] = made
         self.serve()
 
@@ -166,16 +160,12 @@ class World:
         """Seconds until everyone converged. Raises `ViolationError` if that takes longer."""
         began = self.engine.now
         done = self.engine.run(began + within_s, self.converged)
-        self.checks.expect(
-            done, "I6", f"not converged {within_s:.0f} s after the last fault: {self.complaints()}"
-        )
+        self.checks.expect(done, "I6", f"not converged {within_s:.0f} s after the last fault: {self.complaints()}")
         return self.engine.now - began
 
     def rest(self, duration_s: float) -> None:
         """With nothing left to do, nothing but signs of life crosses any hop, and every mirror is complete."""
-        answered = (
-            self.requested_at + requests.ASK_TIMEOUT_S + 1.0
-        )  # an ask whose server went away is answered as late
+        answered = self.requested_at + requests.ASK_TIMEOUT_S + 1.0  # an ask whose server went away is answered as late
         # a process that the last fault let stand still connects anew when it goes on
         self.engine.run(max(self.engine.now + duration_s, answered, self.env.steady_from))
         self._frames.clear()

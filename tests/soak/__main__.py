@@ -1,7 +1,9 @@
-"""`make soak SOAK="SUITE SECONDS"`: plays seeds of a suite for so long and appends what it ran to build/soak/results.md.
+"""`make soak SOAK="SUITE SECONDS"`: plays seeds of a suite for so long and appends what it ran to
+build/soak/results.md.
 
 What has been played stands in build/soak/SUITE.jsonl, a line a round: a run that was interrupted is gone on with, by
-the next seed and for the seconds that are left. Law: what stands in the results was played, to its end, as often as it says.
+the next seed and for the seconds that are left. Law: what stands in the results was played, to its end, as often as it
+says.
 """
 
 import os

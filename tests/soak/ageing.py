@@ -1,10 +1,12 @@
 """Ages a head office and a branch by thousands of revisions, and checks that memory, files and start-up time level off.
 
 The processes and all limits are the real ones. The run is short because it uses the API instead of the command line,
-and because each revision comes with a new price list and a large key, which fill the store's journal and history quickly.
+and because each revision comes with a new price list and a large key, which fill the store's journal and history
+quickly.
 
 Memory and files grow between two compactions of the store and then shrink, so the run compares the peaks of whole
-periods. A restart would hide a leak, so the start-up is measured at the end, with copies of the head office's directory.
+periods. A restart would hide a leak, so the start-up is measured at the end, with copies of the head office's
+directory.
 """
 
 import contextlib
@@ -114,18 +116,14 @@ class System:
             "site_templates": {"branch": {"roles": {"shop": {"type": "process", "params": shop}}}},
             "sites": sites,
         }
-        ask = api_client.post(
-            f"{api_client.CFG}/apply", json.dumps(document).encode(), self._noise.randbytes(16).hex()
-        )
+        ask = api_client.post(f"{api_client.CFG}/apply", json.dumps(document).encode(), self._noise.randbytes(16).hex())
         self._digest = json.loads(self._api.call(ask).body)["digest"]
         self.await_branch(BRANCH)
 
     def _status(self, place):
         with contextlib.suppress(errors.UnreachableError):
             return json.loads(
-                control_client.request(
-                    settings.ServerDirectoryLayout(self.world.directory(place.name)), "status"
-                )
+                control_client.request(settings.ServerDirectoryLayout(self.world.directory(place.name)), "status")
             )
         return {}
 
@@ -153,12 +151,8 @@ class System:
                 *(node["pid"] for node in self._status(place)["nodes"]),
             }
             omitted = {root / "logs", *root.glob(f"state/*/{store.RELAY_FOLDER}")}
-            sizes = [
-                size for path, size in disks.allocated_bytes(root).items() if omitted.isdisjoint(path.parents)
-            ]
-            figures[title, "memory MiB"] = (
-                sum(footprint.memory_bytes(pid, "Anonymous") for pid in pids if pid) / MIB
-            )
+            sizes = [size for path, size in disks.allocated_bytes(root).items() if omitted.isdisjoint(path.parents)]
+            figures[title, "memory MiB"] = sum(footprint.memory_bytes(pid, "Anonymous") for pid in pids if pid) / MIB
             figures[title, "files MiB"], figures[title, "files"] = sum(sizes) / MIB, len(sizes)
         return figures
 
@@ -191,15 +185,9 @@ def _age(system, until):
             for _ in range(SAMPLE_EVERY):
                 system.step()
             peaks = {name: max(value, peaks.get(name, 0)) for name, value in system.sample().items()}
-            if (
-                number in {REFERENCE, PERIODS}
-                and number not in copies
-                and system.revisions - began > 0.8 * length
-            ):
+            if number in {REFERENCE, PERIODS} and number not in copies and system.revisions - began > 0.8 * length:
                 copies[number] = system.world.root / f"period-{number}"
-                subprocess.run(
-                    ["cp", "-a", system.world.directory(HEAD_OFFICE.name), copies[number]], check=False
-                )
+                subprocess.run(["cp", "-a", system.world.directory(HEAD_OFFICE.name), copies[number]], check=False)
         length = system.revisions - began
         if system.compactions() != compactions:
             periods.append(peaks)
@@ -226,9 +214,7 @@ def play(seed: int, _directory: pathlib.Path) -> rounds.Round:
         counts = {"revisions": system.revisions, "compactions": len(periods)}
         counts[rounds.CPU_S] = round(system.cpu_s(world.root) + time.process_time())
         if len(periods) < PERIODS or len(copies) < 2:
-            return rounds.Round(
-                seed, 0.0, counts, (f"the run ended after {len(periods)} of {PERIODS} compactions",)
-            )
+            return rounds.Round(seed, 0.0, counts, (f"the run ended after {len(periods)} of {PERIODS} compactions",))
         for number, copy in copies.items():
             periods[number - 1]["head office", "start-up CPU s"] = system.start_up_cpu_s(copy)
     for number in copies:

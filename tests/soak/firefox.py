@@ -21,15 +21,18 @@ from tests.support import simulated_chain
 WITHIN_S = 60.0
 SECOND_TAB_S = 12.0  # with a stream per tab, Firefox took over 20 s
 PAGES = {
-    "overview": ".figures", "sites": ".tile", "site/b001": "tbody tr", "servers": "tbody tr", "server/b001-a": ".started",
-    "roles": "tbody tr", "role/shop-b001-a": ".log .bad", "tiers": ".started", "change": ".editor", "rollout": ".stages",
-    "history": "tbody tr", "revision/2": ".editor", "jobs": ".empty", "keys": ".empty", "secrets": ".empty", "artifacts": ".empty",
+    "overview": ".figures", "sites": ".tile", "site/b001": "tbody tr", "servers": "tbody tr",
+    "server/b001-a": ".started",
+    "roles": "tbody tr", "role/shop-b001-a": ".log .bad", "tiers": ".started", "change": ".editor",
+    "rollout": ".stages",
+    "history": "tbody tr", "revision/2": ".editor", "jobs": ".empty", "keys": ".empty", "secrets": ".empty",
+    "artifacts": ".empty",
     "join": ".empty", "people": "tbody tr", "audit": "tbody tr",
 }  # fmt: skip
 """For each page, an element that appears only after the page has loaded its data."""
 LOG_IN = """const headers = {"Content-Type": "application/json", "X-Session-Key": localStorage.getItem("tiercast.session-key")};
   return fetch("/session", {method: "POST", headers,
-  body: JSON.stringify({name: "ada", password: "secret words"})}).then((response) => response.status)"""
+  body: JSON.stringify({name: "ada", password: "secret words"})}).then((response) => response.status)"""  # noqa: E501 verbatim text
 
 
 class Firefox:
@@ -46,9 +49,7 @@ class Firefox:
         with anyio.fail_after(WITHIN_S):
             while True:
                 try:
-                    started = await self.post(
-                        "", capabilities={"alwaysMatch": {"moz:firefoxOptions": options}}
-                    )
+                    started = await self.post("", capabilities={"alwaysMatch": {"moz:firefoxOptions": options}})
                     break
                 except aiohttp.ClientConnectorError:
                     await anyio.sleep(0.2)

@@ -99,18 +99,14 @@ class Fleet:
                 f"[{time.monotonic() - self.began:4.0f}] {server}$ {line}\n{done.stderr}{done.stdout}",
                 flush=True,
             )
-        assert done.returncode in codes, (
-            f"{server}$ {line[:200]}: exit {done.returncode}: {done.stderr[-500:]}"
-        )
+        assert done.returncode in codes, f"{server}$ {line[:200]}: exit {done.returncode}: {done.stderr[-500:]}"
         return done
 
     def places(self, server):
         return f"--prefix {self.root}/{server}/opt --dir {self.root}/{server}/data"
 
     def local(self, server, words, codes=(0,)):
-        return self.shell(
-            server, f"{server}/opt/bin/tiercast server {words} --dir {self.root}/{server}/data", codes
-        )
+        return self.shell(server, f"{server}/opt/bin/tiercast server {words} --dir {self.root}/{server}/data", codes)
 
     def tiercast(self, *words, codes=(0,)):
         return self.shell("hq1", shlex.join(["hq1/opt/bin/tiercast", *map(str, words)]), codes)
@@ -135,9 +131,7 @@ class Fleet:
 
     def status(self):
         done = self.tiercast("upgrade", "status", "-o", "json", codes=range(12))
-        return (
-            {one["server"]: one for one in json.loads(done.stdout)["servers"]} if not done.returncode else {}
-        )
+        return {one["server"]: one for one in json.loads(done.stdout)["servers"]} if not done.returncode else {}
 
     def wait(self, what, condition):
         if not chain.until(condition, PATIENCE_S):
@@ -148,17 +142,12 @@ class Fleet:
         def is_reached():
             time.sleep(2)
             status = self.status()
-            return all(
-                status and (status[one]["state"], status[one]["version"]) == (state, version)
-                for one in servers
-            )
+            return all(status and (status[one]["state"], status[one]["version"]) == (state, version) for one in servers)
 
         self.wait(f"{', '.join(servers)} {state} on {version}", is_reached)
 
     def upgrade(self, *words, codes=(0, 7)):
-        return self.tiercast(
-            "upgrade", *words, "--stage-time", "2s", "--yes", "--timeout", "15m", codes=codes
-        )
+        return self.tiercast("upgrade", *words, "--stage-time", "2s", "--yes", "--timeout", "15m", codes=codes)
 
 
 def _document():
@@ -167,9 +156,7 @@ def _document():
         site = sites.setdefault(SERVERS[server][0], {"network": "private", "servers": {}})
         site["servers"][server] = {"address": network.address(*SERVERS[server]), "roles": ["shop"]}
     shop = {"command": [release_builds.PYTHON, "-m", "http.server", "8000"], "ready": {"tcp": 8000}}
-    return json.dumps(
-        {"schema": "tiercast/2", "sites": sites, "roles": {"shop": {"type": "process", "params": shop}}}
-    )
+    return json.dumps({"schema": "tiercast/2", "sites": sites, "roles": {"shop": {"type": "process", "params": shop}}})
 
 
 def install(fleet, archive):
@@ -187,20 +174,14 @@ def install(fleet, archive):
     fleet.shell("s1", f"{lines[2].replace('tc1.', 'tc2.')} {fleet.places('s1')}", codes=(1,))
     assert not (fleet.root / "s1").exists(), "a wrong token has changed the machine"
     network.set_line("south", "slow")
-    fleet.shell(
-        "s1", f"timeout -s KILL 25 sh -c {shlex.quote(f'{lines[2]} ' + fleet.places('s1'))}", codes=(137, -9)
-    )
+    fleet.shell("s1", f"timeout -s KILL 25 sh -c {shlex.quote(f'{lines[2]} ' + fleet.places('s1'))}", codes=(137, -9))
     fleet.power_off("s1")
     network.set_line("south", "up")
     for server, line in (("n1", lines[0]), ("s1", lines[2]), ("s1", lines[2])):
         fleet.shell(server, f"{line} {fleet.places(server)}")
     pip = pathlib.Path(sys.executable).with_name("tiercast")
-    join = fleet.tiercast(
-        "token", "create", "--server", "n2", "--dir", fleet.root / "n2" / "data"
-    ).stdout.strip()
-    fleet.shell(
-        "n2", f"{pip.parent}/{join} && ({pip} server run --dir {fleet.root}/n2/data > n2/pip.log 2>&1 &)"
-    )
+    join = fleet.tiercast("token", "create", "--server", "n2", "--dir", fleet.root / "n2" / "data").stdout.strip()
+    fleet.shell("n2", f"{pip.parent}/{join} && ({pip} server run --dir {fleet.root}/n2/data > n2/pip.log 2>&1 &)")
     network.set_line("east", "cut")
     line = fleet.tiercast("token", "create", "--server", "e1", "--install", "--file", "e1.pyz").stdout.strip()
     fleet.shell("e1", f"{line} {fleet.places('e1')}")
@@ -273,9 +254,7 @@ def story(root):
     convert(fleet)
     delta_bytes = upgrade_with_offline_branch(fleet, builder.build(good), good)
     upgrade_to_broken_release(fleet, builder.build(f"{program.VERSION}+2", CRASHES), good, "RuntimeError")
-    upgrade_to_broken_release(
-        fleet, builder.build(f"{program.VERSION}+3", *CANNOT_CONNECT), good, "no contact with"
-    )
+    upgrade_to_broken_release(fleet, builder.build(f"{program.VERSION}+3", *CANNOT_CONNECT), good, "no contact with")
     clients["s1"].is_done = True
     cut_power_during_upgrade(fleet, builder.build(later, SLOW_PROBATION), later)
     (restarted := Client("s1")).start()
@@ -295,9 +274,7 @@ def story(root):
 def play(seed, base):
     release_builds.download_wheels()
     command = [sys.executable, "-m", __spec__.name, str(base)]
-    done = subprocess.run(
-        command, cwd=release_builds.CHECKOUT, stderr=subprocess.PIPE, text=True, check=False
-    )
+    done = subprocess.run(command, cwd=release_builds.CHECKOUT, stderr=subprocess.PIPE, text=True, check=False)
     if done.returncode:
         return rounds.Round(seed, 0.0, {}, (done.stderr[-1000:],))
     return rounds.Round(seed, 0.0, json.loads((base / "counts.json").read_bytes()))

@@ -82,9 +82,7 @@ class ApiServer:
     def start(self) -> None:
         self._world.launch("kube-apiserver", self._argv)
         log = self._world.log("kube-apiserver")
-        two_site_cluster.until(
-            self._ready, lambda: f"kube-apiserver is ready: {log.read_text()[-1500:]}", within_s=120
-        )
+        two_site_cluster.until(self._ready, lambda: f"kube-apiserver is ready: {log.read_text()[-1500:]}", within_s=120)
 
     @contextlib.contextmanager
     def request(self, method, path, body=None):

@@ -44,9 +44,7 @@ class Five:
 
     def begin(self) -> None:
         words = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
-        self._run(
-            "server", "init", *words, "--master-domain", "acme", "--dir", str(self.world.directory("c1"))
-        )
+        self._run("server", "init", *words, "--master-domain", "acme", "--dir", str(self.world.directory("c1")))
         self.world.start("c1")
         clusters.until(self.answers, "the API answers")
         for name in list(PLACES)[1:]:
@@ -79,9 +77,7 @@ class Five:
         for name in PLACES:
             at = settings.ServerDirectoryLayout(self.world.directory(name)).socket(control_socket.NAME)
             try:
-                answer = control_socket.send_request(
-                    at, control_socket.ControlRequest("status"), timeout_s=1.0
-                )
+                answer = control_socket.send_request(at, control_socket.ControlRequest("status"), timeout_s=1.0)
             except errors.TiercastError as problem:
                 found[name] = problem.message
                 continue
@@ -94,9 +90,7 @@ class Five:
         wanted = ["active"] + ["standby"] * (mics - 1)
         clusters.until(lambda: sorted(self.mics().values()) == wanted, lambda: f"{mics} MICs: {self.mics()}")
         ready = "converged: 5/5 servers ready"
-        clusters.until(
-            lambda: ready in self.world.run("status").out, lambda: f"converged: {self.world.run('status')}"
-        )
+        clusters.until(lambda: ready in self.world.run("status").out, lambda: f"converged: {self.world.run('status')}")
 
     def _run(self, *words: str) -> None:
         ran = self.world.run(*words)
@@ -128,9 +122,7 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
         except (AssertionError, errors.TiercastError, OSError) as wrong:
             violations.append(str(wrong)[:1000])
             (base / "logs").write_text(
-                "\n".join(
-                    f"--- {log}\n{log.read_text(errors='replace')[-3000:]}" for log in running.telling_logs()
-                )
+                "\n".join(f"--- {log}\n{log.read_text(errors='replace')[-3000:]}" for log in running.telling_logs())
             )
     return rounds.Round(seed, round(time.monotonic() - begun, 1), counts, tuple(violations))
 

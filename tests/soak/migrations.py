@@ -1,5 +1,5 @@
-"""Every kind of change in several steps on a real system, done by the command that its plan prints. After each step MIC dies, or the
-old or the new machine, or the line between them is cut; the seed chooses.
+"""Every kind of change in several steps on a real system, done by the command that its plan prints. After each step MIC
+dies, or the old or the new machine, or the line between them is cut; the seed chooses.
 
 Each change starts from the result of the one before it. The plan is requested first; what it says is compared with what
 the servers run in the end.
@@ -150,9 +150,7 @@ class System:
 
     def begin(self) -> None:
         first = ["--name", "c1", "--address", PLACES["c1"].address, "--site", "central"]
-        self.run(
-            "server", "init", *first, "--master-domain", "acme", "--dir", str(self.world.directory("c1"))
-        )
+        self.run("server", "init", *first, "--master-domain", "acme", "--dir", str(self.world.directory("c1")))
         self.world.start("c1")
         clusters.until(lambda: self.world.run("status").code == 0, "the API answers")
         for name in ("c2", "n1", "n2"):
@@ -187,9 +185,7 @@ class System:
         assert ended.code in (exits.Exit.OK, *INTERRUPTED), f"{name}: {ended}"
         clusters.until(
             lambda: self._is_done(before),
-            lambda: (
-                f"{name} is done after {suffered}: {self.world.run('migration')}\n{self.world.run('status')}"
-            ),
+            lambda: f"{name} is done after {suffered}: {self.world.run('migration')}\n{self.world.run('status')}",
             DONE_S,
         )
         active = json.loads(self.run("show", "active", "--document").partition("\n---")[0])
@@ -200,9 +196,7 @@ class System:
         )
         return len(suffered)
 
-    def _suffered(
-        self, name: str, rng: random.Random, before: str | None, has_ended: Callable[[], bool]
-    ) -> list[str]:
+    def _suffered(self, name: str, rng: random.Random, before: str | None, has_ended: Callable[[], bool]) -> list[str]:
         """A fault after each step, until the migration has ended."""
         faults, steps, until = list[str](), 0, time.monotonic() + CHANGE_S
         while time.monotonic() < until:
@@ -291,6 +285,4 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
     return rounds.Round(seed, round(time.monotonic() - begun, 1), counts, tuple(violations))
 
 
-SUITE = rounds.Suite(
-    "changes in several steps, each as its plan prints it, with a fault after each step", play
-)
+SUITE = rounds.Suite("changes in several steps, each as its plan prints it, with a fault after each step", play)

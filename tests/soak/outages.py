@@ -1,7 +1,8 @@
-"""A system of five servers as processes: each round it suffers every fault once, and the time until it is whole is measured.
+"""A system of five servers as processes: each round it suffers every fault once, and the time until it is whole is
+measured.
 
-The time runs from the end of a fault until every program serves the newest revision and `status` says converged. A monitor
-asks the programs themselves all the while; each fourth round is its control, with a MIC that lies.
+The time runs from the end of a fault until every program serves the newest revision and `status` says converged. A
+monitor asks the programs themselves all the while; each fourth round is its control, with a MIC that lies.
 """
 
 import functools
@@ -57,11 +58,7 @@ def full_disk(system: outage_system.System, _rng: random.Random) -> None:
 
 def processes(system: outage_system.System, name: str) -> set[int]:
     """All that runs on a server."""
-    return {
-        one.pid
-        for one in cleanup.belonging(system.world.directory(name))
-        if not cleanup.is_fork_server(one.pid)
-    }
+    return {one.pid for one in cleanup.belonging(system.world.directory(name)) if not cleanup.is_fork_server(one.pid)}
 
 
 def site_without_power(system: outage_system.System, _rng: random.Random) -> None:
@@ -168,9 +165,7 @@ def play(seed: int, base: pathlib.Path, *, in_etcd: bool = False) -> rounds.Roun
     return rounds.Round(seed, 0.0, counts, tuple(violations))
 
 
-def _suffer(
-    system: outage_system.System, monitor: outage_system.Monitor, fault: Faults, rng: random.Random
-) -> float:
+def _suffer(system: outage_system.System, monitor: outage_system.Monitor, fault: Faults, rng: random.Random) -> float:
     """Seconds from the end of the fault until all is well at a revision that was made afterwards or meanwhile."""
     before = max(one.revision for one in monitor.replies.values())
     fault(system, rng)

@@ -228,9 +228,7 @@ class Drill:
         assert "store recover --snapshot" in self.world.run("store", "restore", snapshot, *directory).stderr
         self.run("store", "recover", "--snapshot", snapshot, "--yes", *directory)
         self.world.start("c1")
-        self.until(
-            lambda: all(self.local(name) == 20 for name in PLACES), "the servers have the restored keys"
-        )
+        self.until(lambda: all(self.local(name) == 20 for name in PLACES), "the servers have the restored keys")
         self.consumers_show(20)
         self.deliver(23)
 
@@ -312,6 +310,4 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
     return rounds.Round(seed, 0.0, {"steps": passed})
 
 
-SUITE = rounds.Suite(
-    "published keys with traefik and CoreDNS: line cut, reboot, full disks, restore, failover", play
-)
+SUITE = rounds.Suite("published keys with traefik and CoreDNS: line cut, reboot, full disks, restore, failover", play)

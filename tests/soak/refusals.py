@@ -1,7 +1,8 @@
 """What each refusal of a change prints, done as it is printed on a real system.
 
-`CASES` has, for each refusal that no steps get around, the printed sentences and what performs them; a unit test compares them
-with the rules, so another text or another rule fails until it is performed here. Commands are taken from the text itself.
+`CASES` has, for each refusal that no steps get around, the printed sentences and what performs them; a unit test
+compares them with the rules, so another text or another rule fails until it is performed here. Commands are taken from
+the text itself.
 """
 
 import datetime as dt
@@ -163,7 +164,10 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "give db the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data",
+                    (
+                        "give db the commands `standby`, `synced` and `promote`, so that `tiercast apply` "
+                        "can move it with its data"
+                    ),
                 ),
                 documents=(_with_standby, _both(_with_standby, _move_db)),
             ),
@@ -214,9 +218,7 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 ("keep `master_domain: acme`; you can change the domain's fqdn and description",),
-                documents=(
-                    lambda plain: plain["domains"]["acme"].update(fqdn="head.example", description="head"),
-                ),
+                documents=(lambda plain: plain["domains"]["acme"].update(fqdn="head.example", description="head"),),
             ),
         ),
     ),
@@ -228,7 +230,10 @@ CASES: tuple[Case, ...] = (
             Act(
                 (
                     "export a copy: tiercast domains export branch -o FILE",
-                    "remove its users and entities: tiercast admin remove NAME --domain branch, tiercast domains detach NAME --domain branch",
+                    (
+                        "remove its users and entities: tiercast admin remove NAME --domain branch, tiercast domains "
+                        "detach NAME --domain branch"
+                    ),
                     "delete its keys: tiercast kv del --prefix @branch/",
                     "then apply this document",
                 ),

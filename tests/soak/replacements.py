@@ -83,9 +83,7 @@ def standby_misses_wal(site: Site, active: str, standby: str) -> Writer:
     selector = ["to", site.hosts[active], "dport", str(POSTGRESQL.port), "blackhole"]
     with Writer(site) as writer:
         subprocess.run([*rule, "add", *selector], check=True)
-        conditions.until(
-            lambda: site.describe()["group"]["state"] == "unprotected", "the group is unprotected"
-        )
+        conditions.until(lambda: site.describe()["group"]["state"] == "unprotected", "the group is unprotected")
         time.sleep(12.0)  # longer than wal_sender_timeout
         _sql(site, active, "alter system set wal_keep_size = 0", "select pg_reload_conf()")
         for _ in range(3):
@@ -94,10 +92,7 @@ def standby_misses_wal(site: Site, active: str, standby: str) -> Writer:
         _sql(site, active, "alter system reset wal_keep_size", "select pg_reload_conf()")
         subprocess.run([*rule, "del", *selector], check=True)
         site.settle()
-        assert (
-            "has already been removed"
-            in site.run("logs", standbys.role_on(site, standby), "--tail", "500").out
-        )
+        assert "has already been removed" in site.run("logs", standbys.role_on(site, standby), "--tail", "500").out
         site.run("switchover", "db", "--yes")
         writer.wait_for(standby)
     return standbys.check(writer, [active, standby])
@@ -106,9 +101,7 @@ def standby_misses_wal(site: Site, active: str, standby: str) -> Writer:
 def synchronous_failover(site: Site, active: str, standby: str) -> Writer:
     """With the manual's synchronous variant, a power cut under load loses nothing."""
     page = (standby_site.PAGES / POSTGRESQL.page).read_text(encoding="utf-8")
-    site.template["params"]["files"] |= yaml.safe_load(re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)[1])[
-        "files"
-    ]
+    site.template["params"]["files"] |= yaml.safe_load(re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)[1])["files"]
     site.run("apply", site.document(), "--yes", "--wait", "all")
     assert site.settle() == (active, standby)
     assert _sql(site, active, "select sync_state from pg_stat_replication") == "sync"
@@ -141,9 +134,7 @@ def play(database: standby_site.Database, seed: int, _directory: pathlib.Path) -
                 active, _standby = site.settle()
                 assert not any(writer.lost(active) for writer in writers), "earlier writes are lost"
             except AssertionError as violation:
-                return rounds.Round(
-                    seed, 0.0, {}, (f"{drill.__name__}: {violation}\n{site.world.log_ends(10)}",)
-                )
+                return rounds.Round(seed, 0.0, {}, (f"{drill.__name__}: {violation}\n{site.world.log_ends(10)}",))
     return rounds.Round(seed, 0.0, {"acknowledged writes": sum(len(one.acknowledged) for one in writers)})
 
 

@@ -1,7 +1,7 @@
 """What a suite of `make soak` is: a function that plays one seed and says what it counted and what was wrong.
 
-Law: a round is whole or was not played; whole numbers of all rounds add up, of names that begin with `worst` the largest
-counts; of times, the median and the worst.
+Law: a round is whole or was not played; whole numbers of all rounds add up, of names that begin with `worst` the
+largest counts; of times, the median and the worst.
 """
 
 import pathlib

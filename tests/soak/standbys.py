@@ -1,7 +1,7 @@
 """Drills with a real replicated database and a writer that records every acknowledged write. Needs root.
 
-Odd seeds use a branch of two servers, and even seeds a branch of three. Each drill starts from one active instance and one
-synced standby, and returns its writer.
+Odd seeds use a branch of two servers, and even seeds a branch of three. Each drill starts from one active instance and
+one synced standby, and returns its writer.
 """
 
 import collections
@@ -48,9 +48,7 @@ def processes(site: Site, server: str) -> dict[int, tuple[str, bytes]]:
 
 
 def agent_processes(site: Site, server: str) -> list[int]:
-    workers = [
-        pid for pid, (_name, words) in processes(site, server).items() if b"\0nodeagent\0node\0" in words
-    ]
+    workers = [pid for pid, (_name, words) in processes(site, server).items() if b"\0nodeagent\0node\0" in words]
     return [site.world.shells[server].pid, *workers]
 
 
@@ -78,9 +76,7 @@ def restore_power(site: Site, server: str) -> None:
 
 def check(writer: Writer, servers: list[str], may_lose: int = 0) -> Writer:
     assert writer.servers == servers, f"writes were acknowledged by {writer.servers}, not by {servers}"
-    assert (lost := writer.lost()) <= may_lose, (
-        f"{lost} of {len(writer.acknowledged)} acknowledged writes are lost"
-    )
+    assert (lost := writer.lost()) <= may_lose, f"{lost} of {len(writer.acknowledged)} acknowledged writes are lost"
     return writer
 
 
@@ -133,10 +129,7 @@ def _adopted(site: Site, standby: str) -> None:
         return f"fencing number {site.describe().get('fence')})" in events
 
     conditions.until(
-        lambda: (
-            {"role": role_on(site, standby), "server": standby, "does": "active"}
-            in site.describe()["instances"]
-        ),
+        lambda: {"role": role_on(site, standby), "server": standby, "does": "active"} in site.describe()["instances"],
         "adoption",
     )
     conditions.until(is_recorded, "the coordinator records the site's decision")
@@ -295,15 +288,11 @@ def active_server_is_stranded(site: Site, active: str, _standby: str) -> Writer:
     site.run("apply", site.document(), "--yes", "--wait", "all")
     site.settle(site_votes=False)
     address = f"{site.hosts[HEAD_OFFICE].rpartition('.')[0]}.200"
-    subprocess.run(
-        [*site.world.inside[HEAD_OFFICE], "ip", "addr", "add", f"{address}/24", "dev", "wire"], check=True
-    )
+    subprocess.run([*site.world.inside[HEAD_OFFICE], "ip", "addr", "add", f"{address}/24", "dev", "wire"], check=True)
     site.hosts[HEAD_OFFICE] = address
     with Writer(site) as writer:
         site.network.unplug(active)
-        conditions.until(
-            lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server"
-        )
+        conditions.until(lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server")
         ran = site.run("apply", site.document(), "--yes", "--strand", active)
         assert "steps" in ran.out + ran.stderr, "the change was not a migration, so --strand had no effect"
         time.sleep(OFFLINE_S)
@@ -315,8 +304,10 @@ def active_server_is_stranded(site: Site, active: str, _standby: str) -> Writer:
 
 
 DRILLS = {
-    2: (line_down, line_back, switchover, failing_canary, server_dies, server_is_isolated, promotion_offline, crash_after_switchover, forced_switchover, active_server_is_stranded),
-    3: (server_dies_offline, server_is_isolated_offline, paused_agent, only_the_standby_returns, standby_moves, move_without_replication),
+    2: (line_down, line_back, switchover, failing_canary, server_dies, server_is_isolated, promotion_offline,
+    crash_after_switchover, forced_switchover, active_server_is_stranded),
+    3: (server_dies_offline, server_is_isolated_offline, paused_agent, only_the_standby_returns, standby_moves,
+    move_without_replication),
 }  # fmt: skip
 
 
@@ -363,9 +354,7 @@ def simulate(seed: int, _directory: pathlib.Path) -> rounds.Round:
             standby_runs.play(one + one % 2 * standby_runs.WITH_DATA, counts)
         except AssertionError as violation:
             violations.append(str(violation))
-    return rounds.Round(
-        seed, 0.0, {**counts, rounds.CPU_S: round(time.process_time() - began)}, tuple(violations)
-    )
+    return rounds.Round(seed, 0.0, {**counts, rounds.CPU_S: round(time.process_time() - began)}, tuple(violations))
 
 
 REDIS = rounds.Suite(
@@ -373,9 +362,5 @@ REDIS = rounds.Suite(
     functools.partial(play, standby_site.REDIS),
 )
 POSTGRESQL = rounds.Suite("the same drills with PostgreSQL", functools.partial(play, standby_site.POSTGRESQL))
-UPGRADE = rounds.Suite(
-    "a group with redis while its servers and its coordinator change their release", upgrade
-)
-SIMULATED = rounds.Suite(
-    f"standbys under random faults in virtual time, {SEEDS_PER_ROUND} seeds a round", simulate
-)
+UPGRADE = rounds.Suite("a group with redis while its servers and its coordinator change their release", upgrade)
+SIMULATED = rounds.Suite(f"standbys under random faults in virtual time, {SEEDS_PER_ROUND} seeds a round", simulate)

@@ -54,7 +54,5 @@ def _lived(base: pathlib.Path, life: store_faults.Life) -> rounds.Round:
     return rounds.Round(seed, result.seconds, counts, tuple(violations))
 
 
-SUITE = rounds.Suite(
-    "the store's members: kills, freezes, partitions, slow and broken disks; linearizability", play
-)
+SUITE = rounds.Suite("the store's members: kills, freezes, partitions, slow and broken disks; linearizability", play)
 CUT_SUITE = rounds.Suite("three members on one ext4 whose power is cut, 20 times a round", play_cuts)

@@ -18,6 +18,4 @@ WORDS = (
 
 def encoded(fields):
     """Return a complete status that has these fields."""
-    return msgspec.json.encode(
-        dict.fromkeys(WORDS, "") | {"boot": 0, "stale_since_s": None, "nodes": ()} | fields
-    )
+    return msgspec.json.encode(dict.fromkeys(WORDS, "") | {"boot": 0, "stale_since_s": None, "nodes": ()} | fields)

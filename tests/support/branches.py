@@ -182,9 +182,7 @@ class Chain:
         dark = set()
         for _ in range(seconds // 2):
             await self.run(2)
-            dark |= {
-                site for site in ZONES if not any(self.agents[f"{site}{n}"].is_up(self.now) for n in (1, 2))
-            }
+            dark |= {site for site in ZONES if not any(self.agents[f"{site}{n}"].is_up(self.now) for n in (1, 2))}
         return dark
 
     async def ask(self, verb, request):
@@ -222,13 +220,9 @@ class Chain:
     async def shop_in(self, pointer, agent):
         """Return what decides whether the shop of a server restarts: its version and the server's address."""
         if pointer.digest not in self.documents:
-            self.documents[pointer.digest] = expansion.expand(
-                model.decode(await self.ctx.body(pointer.revision))
-            )
+            self.documents[pointer.digest] = expansion.expand(model.decode(await self.ctx.body(pointer.revision)))
         expanded = self.documents[pointer.digest]
-        shop = (
-            expanded.roles.get(f"shop{agent.name}") or expanded.document.templates["shop"]
-        )  # it may be renamed
+        shop = expanded.roles.get(f"shop{agent.name}") or expanded.document.templates["shop"]  # it may be renamed
         version = "" if agent.name == "c1" else shop.params["command"][1]
         return version, expanded.document.servers[agent.name].interfaces["lan"]
 
@@ -243,9 +237,7 @@ class Chain:
                 for pointer in (agent.target.active, *effective.other_revisions(agent.target)):
                     await self.shop_in(pointer, agent)
             agent.unconfirmed.poll_expired(self.now)
-            pointer = effective.running_revision(
-                agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired
-            )
+            pointer = effective.running_revision(agent.target, agent.id, agent.site, expired=agent.unconfirmed.expired)
             if (fix := self._postponed_fix(agent, pointer)) is None or await self._start(agent, fix):
                 await self._start(agent, pointer)
             self._report(agent)
@@ -290,9 +282,7 @@ class Chain:
             switch = planning.Switch(own, pointer, old, new)
             schedule = planning.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
         agent.deferral.set_schedule(schedule, self.now)
-        failed = (
-            [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []
-        )
+        failed = [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []
         agent.deferral.check_conditions(self.world.clock.wall(), self.now, failed)
         if due := agent.deferral.next_request(self.now):
             replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)

@@ -62,9 +62,7 @@ class Mic(fake_mic.FakeUpstream):
             while not self.events and not isinstance(self.answers[verb], base.Problem):  # noqa: ASYNC110 tests change both
                 await anyio.sleep(0.02)
         events, self.events = tuple(self.events), []
-        return "", msgspec.json.encode(
-            views.EventsView(events[-1].id if events else request.after, False, events)
-        )
+        return "", msgspec.json.encode(views.EventsView(events[-1].id if events else request.after, False, events))
 
 
 class Browser:
@@ -73,16 +71,12 @@ class Browser:
     def __init__(self, page, place, mic):
         self.page, self.place, self.mic = page, place, mic
         self.wrong = []
-        page.on(
-            "console", lambda one: self.wrong.append(one.text) if one.type in {"error", "warning"} else None
-        )
+        page.on("console", lambda one: self.wrong.append(one.text) if one.type in {"error", "warning"} else None)
         page.on("pageerror", lambda one: self.wrong.append(str(one)))
         page.on("dialog", lambda one: self.wrong.append(f"a dialog: {one.message}"))
         page.on(
             "request",
-            lambda one: (
-                None if one.url.removeprefix("blob:").startswith(place) else self.wrong.append(one.url)
-            ),
+            lambda one: None if one.url.removeprefix("blob:").startswith(place) else self.wrong.append(one.url),
         )
 
     async def login(self, name="ada"):
@@ -122,9 +116,7 @@ class Chromium:
 
     @contextlib.asynccontextmanager
     async def opened(self, mic, *, admin=True, **how):
-        app = server.application(
-            mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), admin=admin
-        )
+        app = server.application(mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), admin=admin)
         async with test_utils.TestServer(app) as served, await self._process.new_context(**how) as context:
             yield Browser(await context.new_page(), str(served.make_url("")).rstrip("/"), mic)
 

@@ -1,5 +1,5 @@
-"""Waits for conditions, and for effects: a signal that was sent may not have taken effect, and a socket whose file exists may not listen
-yet.
+"""Waits for conditions, and for effects: a signal that was sent may not have taken effect, and a socket whose file
+exists may not listen yet.
 """
 
 import asyncio  # noqa: TID251 the tools for released versions import this module without anyio

@@ -141,9 +141,7 @@ class System:
         assert code == "", answer
         return answer
 
-    def new_token(
-        self, name: str, role: str = "operator", domain: str = "", site: str = "", **more: Any
-    ) -> str:
+    def new_token(self, name: str, role: str = "operator", domain: str = "", site: str = "", **more: Any) -> str:
         sites = people.SiteLimit(site) if site else None
         self.portal.call(lambda: self.world.add(self.mic, name, role, domain=domain, sites=sites))
         return self.portal.call(lambda: self.world.new_token(self.mic, name, domain, **more))
@@ -152,9 +150,7 @@ class System:
         """Return a client. With the path `direct`, it already has its connection; with `standby`, also one to a
         standby; with `https`, it never gets one.
         """
-        client = tiercast.Client(
-            servers=self.url, ca=self.ca, token=token or self.world.token.text, retry=retry
-        )
+        client = tiercast.Client(servers=self.url, ca=self.ca, token=token or self.world.token.text, retry=retry)
         self.cleanups.callback(client.close)
         if path == "https":
             client._api.channel = None

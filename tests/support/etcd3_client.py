@@ -1,7 +1,7 @@
 """Python's `etcd3` client against one endpoint: a line of JSON with what each of its parts answered.
 
-It runs in a process of its own, since its stubs are read by the pure Python implementation of protobuf alone. Nothing of the
-product is imported here.
+It runs in a process of its own, since its stubs are read by the pure Python implementation of protobuf alone. Nothing
+of the product is imported here.
 """
 
 import json
@@ -48,9 +48,7 @@ def watches(client: Any) -> Any:
 
 
 def locks(client: Any) -> Any:
-    with client.lock(
-        "py", ttl=10
-    ) as held:  # one that waits needs an older release of a library than there is
+    with client.lock("py", ttl=10) as held:  # one that waits needs an older release of a library than there is
         inside = held.is_acquired()
     return [inside, held.is_acquired()]
 

@@ -80,7 +80,7 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         self.end()
 
-    # --- acts -----------------------------------------------------------------------------------------------------------
+    # --- acts ---------------------------------------------------------------------------------------------------------
 
     def start(self, name: str) -> None:
         """Start or restart a member with its data."""
@@ -88,7 +88,8 @@ class Cluster:
         client = f"{scheme}://{self.endpoint(name)}"
         peers = {one: f"http://{self.hosts[one]}:{port}" for one, port in self.peer_ports.items()}
         argv = [
-            *self.inside.get(name, ()), self.program, "--name", name, "--data-dir", str(self.data(name)), "--log-level", "error",
+            *self.inside.get(name, ()), self.program, "--name", name, "--data-dir", str(self.data(name)), "--log-level",
+            "error",
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peers[name], "--initial-advertise-peer-urls", peers[name],
             "--initial-cluster", ",".join(f"{one}={url}" for one, url in peers.items()),
@@ -159,7 +160,7 @@ class Cluster:
         with urllib.request.urlopen(request, timeout=ANSWER_S, context=context) as answer:
             return dict(msgspec.json.decode(answer.read()))
 
-    # --- addresses and access -------------------------------------------------------------------------------------------
+    # --- addresses and access -----------------------------------------------------------------------------------------
 
     def data(self, name: str) -> pathlib.Path:
         return self.directory / f"{name}.data"
@@ -173,9 +174,7 @@ class Cluster:
 
     async def store(self, prefix: str, cluster: str = "c1", **more: str) -> etcd.EtcdStore:
         """A store below the prefix, created if there is none."""
-        made = etcd.EtcdStore(
-            self.access(prefix, **more), names.ClusterId(cluster), CLOCK, RANDOM, create=True
-        )
+        made = etcd.EtcdStore(self.access(prefix, **more), names.ClusterId(cluster), CLOCK, RANDOM, create=True)
         try:
             await made.ensure_connected()
         except BaseException:
@@ -183,7 +182,7 @@ class Cluster:
             raise
         return made
 
-    # --- TLS ------------------------------------------------------------------------------------------------------------
+    # --- TLS ----------------------------------------------------------------------------------------------------------
 
     def _certify(self) -> str:
         authority = trustme.CA()
@@ -231,7 +230,9 @@ _SHARED: dict[int, Cluster] = {}
 
 
 def shared(members: int) -> Cluster:
-    """A cluster for all tests that break nothing, each with a prefix of its own; several members are of the newest release."""
+    """A cluster for all tests that break nothing, each with a prefix of its own; several members are of the newest
+    release.
+    """
     if members not in _SHARED:
         made = Cluster(pathlib.Path(tempfile.mkdtemp(prefix="tc-etcd-")) / "c", members)
         if members > 1:

@@ -124,9 +124,7 @@ class Reference:
         return ["done"]
 
     def _grant(self, number: int, ttl_s: int) -> Any:
-        self._leases[number] = self._client.leasestub.LeaseGrant(
-            self._rpc.LeaseGrantRequest(TTL=ttl_s), 10
-        ).ID
+        self._leases[number] = self._client.leasestub.LeaseGrant(self._rpc.LeaseGrantRequest(TTL=ttl_s), 10).ID
         return ["done"]
 
     def _keep(self, number: int) -> Any:

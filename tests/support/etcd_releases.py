@@ -1,8 +1,8 @@
 """Releases of etcd for the tests: the one that is installed, and those of newer suites of Debian below `build/etcd`.
 
 `python -m tests.support.etcd_releases` fetches what is missing there, with lists of its own: the machine's packages and
-sources stay as they are. Where a suite cannot be had, its tests are skipped by name; if Debian's sid has dropped its pinned
-release, the older one stands in.
+sources stay as they are. Where a suite cannot be had, its tests are skipped by name; if Debian's sid has dropped its
+pinned release, the older one stands in.
 """
 
 import concurrent.futures
@@ -23,16 +23,12 @@ BELOW = pathlib.Path(__file__).parents[2] / "build" / "etcd"
 PAUSES_S = (0, 5, 15, 30)
 """Before each try."""
 KEYS = pathlib.Path("/usr/share/keyrings/debian-archive-keyring.gpg")
-ALL = [
-    pytest.param(name, id=f"etcd {name}", marks=pytest.mark.etcd) for name in ("installed", *SUITES)
-]  # oldest first
+ALL = [pytest.param(name, id=f"etcd {name}", marks=pytest.mark.etcd) for name in ("installed", *SUITES)]  # oldest first
 
 
 def program(release: str) -> str:
     """The file to start. Skips the test where it is not there."""
-    found = (
-        shutil.which("etcd") if release == "installed" else shutil.which("etcd", path=str(BELOW / release))
-    )
+    found = shutil.which("etcd") if release == "installed" else shutil.which("etcd", path=str(BELOW / release))
     if found is None:
         pytest.skip(f"needs etcd of Debian's {release}: .venv/bin/python -m tests.support.etcd_releases")
     return found
@@ -40,9 +36,7 @@ def program(release: str) -> str:
 
 def newest() -> str:
     """The newest program that is here, of any release."""
-    return next(
-        filter(None, (shutil.which("etcd", path=str(BELOW / one)) for one in reversed(SUITES))), "etcd"
-    )
+    return next(filter(None, (shutil.which("etcd", path=str(BELOW / one)) for one in reversed(SUITES))), "etcd")
 
 
 def _mirror() -> str:

@@ -60,9 +60,7 @@ class Side:
     async def ask(self, name: str, request: Any) -> Any:
         """The answer in plain data, or (status, sentence)."""
         service, method, gives = METHODS[type(request)]
-        call = self._channel.unary_unary(
-            f"/{service}/{method}", type(request).SerializeToString, gives.FromString
-        )
+        call = self._channel.unary_unary(f"/{service}/{method}", type(request).SerializeToString, gives.FromString)
         try:
             answer = await call(request, metadata=self.metadata, timeout=ANSWER_S)
         except grpc.aio.AioRpcError as problem:

@@ -64,28 +64,21 @@ async def disturb(cluster: etcd_cluster.Cluster, source: random.Random, rounds: 
     await asyncio.to_thread(cluster.ready)
 
 
-async def life(
-    cluster: etcd_cluster.Cluster, seed: int, rounds: int
-) -> tuple[store_clients.Counts, list[str]]:
+async def life(cluster: etcd_cluster.Cluster, seed: int, rounds: int) -> tuple[store_clients.Counts, list[str]]:
     """What the clients did, and the violations."""
     counts = store_clients.Counts(set(), set())
     stores = [await cluster.store(PREFIX) for _ in range(CLIENTS)]
     clients = [_Client(_Link(store), number, seed) for number, store in enumerate(stores)]
     running = [asyncio.ensure_future(client.run(counts, 0.005)) for client in clients]
     await disturb(cluster, random.Random(seed), rounds)
-    async with asyncio.timeout(
-        60
-    ):  # on a busy machine, few writes may have happened by the end of the faults
+    async with asyncio.timeout(60):  # on a busy machine, few writes may have happened by the end of the faults
         while len(counts.acknowledged) < ENOUGH and not any(one.done() for one in running):  # noqa: ASYNC110 the clients tell nothing
             await asyncio.sleep(0.02)
     for client in clients:
         client.stopping = True
     await asyncio.wait_for(asyncio.gather(*running), 60)
     last = await _Client(_Link(stores[0]), CLIENTS, seed).read_all()
-    marks = {
-        item.key.removeprefix(store_clients.MARKS)
-        for item in (await stores[0].scan(store_clients.MARKS)).items
-    }
+    marks = {item.key.removeprefix(store_clients.MARKS) for item in (await stores[0].scan(store_clients.MARKS)).items}
     for store in stores:
         await store.close()
     operations = [*(one for client in clients for one in client.operations), *last]

@@ -76,17 +76,11 @@ STATUS = base.StatusView(
             {"converged": 1, "failed": 1, "pending": 1},
             (
                 server("n1", "north"),
-                server(
-                    "n2", "north", "failed", level="accepted", since_s=42.0, reason="role web2 exited with 1"
-                ),
-                server(
-                    "n3", "north", "pending", revision="r41", linked=False, since_s=11400.0, reason="no link"
-                ),
+                server("n2", "north", "failed", level="accepted", since_s=42.0, reason="role web2 exited with 1"),
+                server("n3", "north", "pending", revision="r41", linked=False, since_s=11400.0, reason="no link"),
             ),
         ),
-        base.SiteView(
-            "central", "converged", {"converged": 3}, tuple(server(f"c{n}", "central") for n in (1, 2, 3))
-        ),
+        base.SiteView("central", "converged", {"converged": 3}, tuple(server(f"c{n}", "central") for n in (1, 2, 3))),
         base.SiteView("south", "pending", {"pending": 2}, ()),
     ),
     parked=(server("spare1", "", "parked", level="", revision="", roles=()),),

@@ -18,9 +18,7 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_WATCH: kv.Watched(revision=42, events=(kv.Event(type="put", item=ITEM),)),
     base.Verb.KV_DELIVERY: kv.Delivery(revision=42, confirmed=3, offline=("n2",)),
     base.Verb.KV_ENDPOINTS: kv.Endpoints(),
-    base.Verb.KV_USAGE: kv.Usage(
-        revision=42, keys=3, size_bytes=2048, quota_keys=500_000, quota_bytes=268_435_456
-    ),
+    base.Verb.KV_USAGE: kv.Usage(revision=42, keys=3, size_bytes=2048, quota_keys=500_000, quota_bytes=268_435_456),
     base.Verb.KV_TAKE: kv.Taken(backlog=3),
     base.Verb.KV_GRANT: LEASE,
     base.Verb.KV_KEEPALIVE: LEASE,

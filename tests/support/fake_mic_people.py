@@ -92,9 +92,7 @@ GOOD: dict[str, Any] = {
     Verb.SSO_START: sso.Started("https://login.example.com/authorize?state=5e", "5e", "ticket", 600.0),
     Verb.SSO_FINISH: ISSUED,
     Verb.SSO_SHOW: SSO,
-    Verb.SSO_CONFIGURE: people.Done(
-        "single sign-on uses https://login.example.com with the client ID tiercast"
-    ),
+    Verb.SSO_CONFIGURE: people.Done("single sign-on uses https://login.example.com with the client ID tiercast"),
     Verb.SSO_DISABLE: people.Done("turned single sign-on off; ended 3 sessions"),
     Verb.SSO_MAP: people.Done("members of platform have the role administrator"),
     Verb.SSO_UNMAP: people.Done("removed the mapping of platform"),

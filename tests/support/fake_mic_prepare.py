@@ -23,9 +23,7 @@ def view(*servers: prepare.Checked) -> prepare.PreparedView:
 
 
 GOOD: dict[str, Any] = {
-    base.Verb.PREPARE: prepare.Prepared(
-        VERSION, DIGEST, BASE, unchanged=False, plan_text="plan: start web2\n"
-    ),
+    base.Verb.PREPARE: prepare.Prepared(VERSION, DIGEST, BASE, unchanged=False, plan_text="plan: start web2\n"),
     base.Verb.WITHDRAW: prepare.Withdrawn(43),
     base.Verb.PREPARED: view(HELD, ABSENT),
 }

@@ -22,9 +22,7 @@ DESCRIBED = programs.RoleDescribed(
     restarts={"crash": 1, "change": 2},
     exits=(
         program_messages.Exit(WALL + 69.5, "change", 0, ran_s=60.0, said=("bye",)),
-        program_messages.Exit(
-            WALL, "crash", None, "SIGSEGV", 3.2, ("listens at 8080", "fatal: \x1b[31mno memory")
-        ),
+        program_messages.Exit(WALL, "crash", None, "SIGSEGV", 3.2, ("listens at 8080", "fatal: \x1b[31mno memory")),
     ),
 )
 LINES = (
@@ -46,9 +44,7 @@ GOOD: dict[str, Any] = {
     ),
     base.Verb.JOB_START: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, "waiting"),)),
     base.Verb.JOB_CANCEL: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, jobs.CANCELLED),)),
-    base.Verb.JOB_RESULTS: jobs.RunsView(
-        (jobs.RunView("backup", "n1", "north", "0" * 16, "succeeded", "", 0),)
-    ),
+    base.Verb.JOB_RESULTS: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, "succeeded", "", 0),)),
     base.Verb.BUNDLE: bundles.BundleView("north", names.Version(1, 42), ("n1",), b"signed"),
     base.Verb.RECEIPT: bundles.ReceiptView("north", (bundles.Acknowledged("n1", 42, "ready"),)),
     base.Verb.SWITCHOVER: programs.Switching("cache", "redis1", "n1", "redis2", "n2"),

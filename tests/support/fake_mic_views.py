@@ -10,9 +10,7 @@ from coordinator.support import measurements
 
 ACTIVE = names.Version(1, 42)
 N1 = base.ServerView("n1", "north", "converged", "ready", "r42", True, "", None, roles=("web1", "web2"))
-N2 = base.ServerView(
-    "n2", "north", "failed", "accepted", "r41", True, "role web2 exited with 1", 42.0, roles=("web2",)
-)
+N2 = base.ServerView("n2", "north", "failed", "accepted", "r41", True, "role web2 exited with 1", 42.0, roles=("web2",))
 SPARE = base.ServerView("spare1", "", "parked", "none", "", True, "no revision names it", None)
 EVENTS = (
     views.Event(
@@ -44,7 +42,8 @@ PAST = (
 )  # fmt: skip
 STAGED_PAST = (
     views.Event(
-        "43", "stages", 1_700_000_090.0, names.Version(1, 43), now="begun", reason="stages 1, 10%, rest", author="admin",
+        "43", "stages", 1_700_000_090.0, names.Version(1, 43), now="begun", reason="stages 1, 10%, rest",
+        author="admin",
         message="new pages", changed="restart web (8 roles): params.files.index.html",
     ),
     views.Event("44", "stages", 1_700_000_099.0, names.Version(1, 43), now="stopped", reason="n2 (north): failed"),

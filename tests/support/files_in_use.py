@@ -33,9 +33,7 @@ def open_to_others(root: pathlib.Path, *, sockets: bool = True) -> list[str]:
     return [
         f"{stat.filemode(state.st_mode)} {path}"
         for path, state in below(root)
-        if state.st_mode & 0o077
-        and not stat.S_ISLNK(state.st_mode)
-        and (sockets or not stat.S_ISSOCK(state.st_mode))
+        if state.st_mode & 0o077 and not stat.S_ISLNK(state.st_mode) and (sockets or not stat.S_ISSOCK(state.st_mode))
     ]
 
 

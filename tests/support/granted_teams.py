@@ -43,9 +43,7 @@ class Teams(two_teams.Teams):
         return self
 
     async def create_token(self, name, *scopes):
-        return (await self.answer(base.Verb.TOKEN_CREATE, people.CreateToken(name=name, scopes=scopes)))[
-            "token"
-        ]
+        return (await self.answer(base.Verb.TOKEN_CREATE, people.CreateToken(name=name, scopes=scopes)))["token"]
 
     async def send(self, verb, request):
         """Send a request with the team's token."""

@@ -1,4 +1,6 @@
-"""A client of the etcd port's HTTP/2 server that needs no socket, and that checks every frame which the server sends."""
+"""A client of the etcd port's HTTP/2 server that needs no socket, and that checks every frame which the
+server sends.
+"""
 
 import asyncio  # noqa: TID251 the server is an asyncio protocol
 import struct
@@ -22,9 +24,7 @@ class Port(listener.Port):
         self.handled = 0
         parse = wrappers_pb2.BytesValue.FromString
         methods = {
-            "/t/Read": grpc_server.Method(
-                parse, self._respond, self._check, only_reads=lambda _request: True
-            ),
+            "/t/Read": grpc_server.Method(parse, self._respond, self._check, only_reads=lambda _request: True),
             "/t/Write": grpc_server.Method(parse, self._respond, self._check),
             "/t/Hang": grpc_server.Method(parse, lambda *_: asyncio.Event().wait(), self._check),
             "/t/Stream": grpc_server.Method(parse, self._stream, self._check, is_stream=True),
@@ -52,9 +52,7 @@ class Port(listener.Port):
 
 def message(response_bytes, padding_bytes=0):
     """A gRPC message that asks for a response of this size."""
-    data = wrappers_pb2.BytesValue(
-        value=response_bytes.to_bytes(3) + bytes(padding_bytes)
-    ).SerializeToString()
+    data = wrappers_pb2.BytesValue(value=response_bytes.to_bytes(3) + bytes(padding_bytes)).SerializeToString()
     return struct.pack(">BI", 0, len(data)) + data
 
 

@@ -18,7 +18,8 @@ SIZES = (0, 1, 100, 4091, 4097, 16_375, 16_385, 65_535, 200_000)
 NUMBERS = (0, 1, 2, 16_383, 65_535, 2**24, 2**31 - 1, 2**31, 2**32 - 1)
 HEADERS = (
     {"token": "wrong"}, {"grpc_timeout": "1n"}, {"grpc_timeout": "1H"}, {"grpc_timeout": "soon"}, {"te": "gzip"},
-    {"grpc_encoding": "gzip"}, {"content_type": "text/plain"}, {"content_length": "10"}, {"Upper": "a"}, {":method": "GET"},
+    {"grpc_encoding": "gzip"}, {"content_type": "text/plain"}, {"content_length": "10"}, {"Upper": "a"},
+    {":method": "GET"},
 )  # fmt: skip
 
 
@@ -57,24 +58,18 @@ class Conversation:
         if source.random() < 0.5:
             body = source.choice((None, self._damaged(http2_client.message(source.choice(SIZES), 20))))
             self.streams.append(
-                client.open(
-                    source.choice(PATHS), body, last=source.random() < 0.5, **source.choice(({}, *HEADERS))
-                )
+                client.open(source.choice(PATHS), body, last=source.random() < 0.5, **source.choice(({}, *HEADERS)))
             )
             return
         kind = source.randrange(11)
         payloads = {
             http2.DATA: http2_client.message(source.choice(SIZES))[: source.randrange(1, 30)],
-            http2.HEADERS: client.encoder.encode(
-                source.choice(([("a", "b")], http2_client.request_headers("/t/Read")))
-            )
+            http2.HEADERS: client.encoder.encode(source.choice(([("a", "b")], http2_client.request_headers("/t/Read"))))
             if kind == http2.HEADERS
             else b"",
             http2.SETTINGS: struct.pack(">HI", source.randrange(8), source.choice(NUMBERS)),
         }
-        payload = payloads.get(
-            kind, struct.pack(">I", source.choice(NUMBERS)) + bytes(source.choice((0, 0, 0, 1, 4)))
-        )
+        payload = payloads.get(kind, struct.pack(">I", source.choice(NUMBERS)) + bytes(source.choice((0, 0, 0, 1, 4))))
         data = encode_frame(kind, source.choice((0, 0, 1, 4, 5, source.randrange(64))), number, payload)
         data = self._damaged(data) if source.random() < 0.3 else data
         cut = source.randrange(len(data))
@@ -84,9 +79,7 @@ class Conversation:
     def _damaged(self, data):
         data = bytearray(data)
         for _ in range(self.source.randrange(3)):
-            data[self.source.randrange(len(data))] = self.source.choice(
-                (0, 1, 255, self.source.randrange(256))
-            )
+            data[self.source.randrange(len(data))] = self.source.choice((0, 1, 255, self.source.randrange(256)))
         return bytes(data)
 
     async def complete(self):
@@ -123,9 +116,7 @@ async def play(seed, conversations):
             await http2_client.settle()
             client = conversation.client
             assert "2" not in map(client.status, client.headers), "a handler has crashed"
-            endings[
-                "valid" if not damage else "survived" if client.goaway is None else client.goaway.name
-            ] += 1
+            endings["valid" if not damage else "survived" if client.goaway is None else client.goaway.name] += 1
             client.close()
             await client.until(lambda: not port.http2.calls and not port.http2.connections)
             assert (

@@ -90,9 +90,7 @@ class Provider:
         if request.path == "/oauth2/authorize" and (code := parameters(response.location or "").get("code")):
             assert request.args["code_challenge_method"] == "S256"
             self._challenges[code] = request.args["code_challenge"]
-        elif (
-            response.mimetype == "text/html"
-        ):  # the provider's pages would load a style sheet from the internet
+        elif response.mimetype == "text/html":  # the provider's pages would load a style sheet from the internet
             response.data = re.sub(rb"<link[^>]*>", b"", response.data)
         elif request.path.startswith("/.well-known/") and self.metadata:
             response.data = flask.json.dumps({**response.json, **self.metadata})
@@ -100,9 +98,7 @@ class Provider:
             payload = jws.extract_compact(response.json["id_token"].encode()).payload
             claims = {**flask.json.loads(payload), **self.claims}
             claims = {name: value for name, value in claims.items() if value is not None}
-            response.data = flask.json.dumps(
-                {**response.json, "id_token": (self.sign or self.signer())(claims)}
-            )
+            response.data = flask.json.dumps({**response.json, "id_token": (self.sign or self.signer())(claims)})
         return response
 
     def signer(self):
@@ -147,9 +143,7 @@ def running():
     thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
     try:
-        with httpx.Client(
-            base_url=provider.issuer, verify=client_tls, trust_env=False, timeout=60
-        ) as provider.http:
+        with httpx.Client(base_url=provider.issuer, verify=client_tls, trust_env=False, timeout=60) as provider.http:
             yield provider
     finally:
         server.shutdown()

@@ -106,9 +106,7 @@ def _remove_unused():
 
 def _link_etcd_clients(user_packages):
     for spec in filter(None, map(importlib.util.find_spec, ETCD_CLIENTS)):
-        path = (
-            pathlib.Path(spec.origin).parent if spec.submodule_search_locations else pathlib.Path(spec.origin)
-        )
+        path = pathlib.Path(spec.origin).parent if spec.submodule_search_locations else pathlib.Path(spec.origin)
         if not (link := user_packages / path.name).exists():
             link.unlink(missing_ok=True)
             link.symlink_to(path)

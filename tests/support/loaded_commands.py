@@ -19,17 +19,15 @@ class World(cluster.World):
         self._loaded: dict[str, system.Commands] = {}
 
     def run(self, *words: str, given: str = "", **variables: str) -> cluster.Ran:
-        """As of the demo, with a text for it to read and more environment variables. `begin` starts a Python of its own, for
-        commands in the background.
+        """As of the demo, with a text for it to read and more environment variables. `begin` starts a Python of its
+        own, for commands in the background.
         """
         program, begun = cluster.command(), time.monotonic()
         if program not in self._loaded:
             self._loaded[program] = system.Commands(program, self._environment, self.root)
         ran = self._loaded[program].run(words, given, variables, cluster.COMMAND_S)
         if ran.code == -signal.SIGALRM:
-            raise observe.UnseenError(
-                f"`tiercast {' '.join(words)}` has not ended after {cluster.COMMAND_S:g} s"
-            )
+            raise observe.UnseenError(f"`tiercast {' '.join(words)}` has not ended after {cluster.COMMAND_S:g} s")
         return cluster.Ran(words, ran.code, ran.out, ran.stderr, time.monotonic() - begun)
 
     def end(self) -> None:

@@ -230,9 +230,7 @@ class World:
 
     @property
     def means(self) -> context.Dependencies:
-        return context.Dependencies(
-            CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP
-        )
+        return context.Dependencies(CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP)
 
     async def open(self) -> tuple[service.Mic, Tree]:
         remembered = startup.LocalState(high_water_mark.HighWater(self.disk), self.seed, self.ledger)
@@ -252,9 +250,7 @@ class World:
             finally:
                 tasks.cancel_scope.cancel()
 
-    async def ask(
-        self, served: service.Mic, verb: str, query: msgspec.Struct | None = None, **how: Any
-    ) -> Any:
+    async def ask(self, served: service.Mic, verb: str, query: msgspec.Struct | None = None, **how: Any) -> Any:
         """(code, answer as plain data) as WS gets it."""
         self.requests += 1
         token, request = how.get("token", self.token.text), how.get("request", f"q{self.requests}")

@@ -82,11 +82,7 @@ class World(raft_world.World):
     def show(self) -> None:
         """Publish the active coordinator's heartbeat, which every server keeps."""
         for node in self.nodes.values():
-            if (
-                node.up
-                and node.core.leader_state is not None
-                and node.core.leader_state.has_quorum(node.clock - 0.5)
-            ):
+            if node.up and node.core.leader_state is not None and node.core.leader_state.has_quorum(node.clock - 0.5):
                 point = lost_commits.commit_point(node.core, "")
                 known = self.shown.get(point.term)
                 if known is None or known[1].index < point.index:
@@ -156,7 +152,5 @@ class World(raft_world.World):
         for node in self.nodes.values():
             if node.core.is_isolated:
                 self.noticed.setdefault("holds what the others lack", node.name)
-        assert self.noticed or not lost, (
-            f"{len(lost)} acknowledged changes are gone, unnoticed ({self.broken})"
-        )
+        assert self.noticed or not lost, f"{len(lost)} acknowledged changes are gone, unnoticed ({self.broken})"
         assert self.restored or not self.noticed, f"a false alarm: {self.noticed}"

@@ -75,9 +75,7 @@ def requests_of(draw: st.DrawFn, described: dict[str, Any], method: str, path: s
         if draw(st.integers(0, 9)) == 0:
             body = draw(st.binary(max_size=40))
         if draw(st.integers(0, 9)) == 0:
-            headers["Content-Type"] = draw(
-                st.sampled_from(["text/plain", "application/json; charset=latin-1", "x"])
-            )
+            headers["Content-Type"] = draw(st.sampled_from(["text/plain", "application/json; charset=latin-1", "x"]))
     words = f"?{urllib.parse.urlencode(query)}" if query else ""
     return Request(method.upper(), path + words, headers, body)
 
@@ -85,9 +83,7 @@ def requests_of(draw: st.DrawFn, described: dict[str, Any], method: str, path: s
 def _parameter(name: str, schema: dict[str, Any]) -> st.SearchStrategy[str]:
     if name == "wait":
         return SHORT_WAIT
-    good = of_schema(schema, {}).map(
-        lambda value: str(value).lower() if isinstance(value, bool) else str(value)
-    )
+    good = of_schema(schema, {}).map(lambda value: str(value).lower() if isinstance(value, bool) else str(value))
     return st.one_of(good, good, NASTY, TEXT)
 
 

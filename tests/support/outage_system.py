@@ -1,4 +1,5 @@
-"""Five servers on two sites, three of them with `mic`, each in a network of its own, and a monitor that asks the programs.
+"""Five servers on two sites, three of them with `mic`, each in a network of its own, and a monitor that asks the
+programs.
 
 The store is MIC's own, or an etcd whose members stand on the machines of the MICs.
 
@@ -162,10 +163,7 @@ class System:
         self.etcd: etcd_cluster.Cluster | None = None
         self.in_etcd = in_etcd
         self.network = store_network.Network([*SITES, OPERATOR])
-        places = {
-            name: addresses.ServerAddress(name, site, self.network.hosts[name])
-            for name, site in SITES.items()
-        }
+        places = {name: addresses.ServerAddress(name, site, self.network.hosts[name]) for name, site in SITES.items()}
         self.world = cluster.World(places)
         self.small = small
         if planted:
@@ -202,9 +200,7 @@ class System:
         if not self.in_etcd:
             return []
         hosts = {name: self.network.hosts[name] for name in MICS}
-        flags = [
-            "--unsafe-no-fsync"
-        ]  # its members never lose their power, and share the disk of this machine
+        flags = ["--unsafe-no-fsync"]  # its members never lose their power, and share the disk of this machine
         made = etcd_cluster.Cluster(self.world.root / "etcd", hosts, tls=True, flags=flags, quick=False)
         self.etcd = made
         made.inside = self.network.inside()
@@ -265,9 +261,7 @@ class System:
 
     def apply(self, word: str, *, mics: int = 3) -> None:
         """Make it active, and wait for nothing else. Raises `AssertionError` where it is refused."""
-        roles = [
-            f"  greet{name}: {{type: greeter, params: {{port: {PORT}, greeting: {word}}}}}" for name in SITES
-        ]
+        roles = [f"  greet{name}: {{type: greeter, params: {{port: {PORT}, greeting: {word}}}}}" for name in SITES]
         for order in range(1, mics + 1):
             roles += [f"  {kind}{order}: {{type: {kind}, order: {order}}}" for kind in ("mic", "ws")]
         text = DOCUMENT.format(

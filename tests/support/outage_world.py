@@ -59,9 +59,7 @@ class Node(raft_world.Node):
 
     def admitted(self, requests: list[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
         """The commands that the leader accepts."""
-        for reported in self.reserve_space(
-            sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)
-        ):
+        for reported in self.reserve_space(sum(len(data) + proposal_queue.ENTRY_BYTES for _ticket, data in requests)):
             self.core.full = reported.full  # the consequences are handled at the next heartbeat
         passed, size = [], 0
         for ticket, data in requests:
@@ -79,11 +77,7 @@ class Node(raft_world.Node):
     def reserve_space(self, size_bytes: int) -> list[messages.DiskSpaceChanged]:
         if self.disk_space.needs_reservation(size_bytes, self.clock):
             self.disk_space.reserve(size_bytes, self.clock)
-        return (
-            []
-            if self.disk_space.full == self.core.full
-            else [messages.DiskSpaceChanged(self.disk_space.full)]
-        )
+        return [] if self.disk_space.full == self.core.full else [messages.DiskSpaceChanged(self.disk_space.full)]
 
     def maybe_snapshot(self) -> None:
         try:
@@ -130,9 +124,7 @@ class World(old_disk_world.World):
             return
         draw = self.outages
         some = draw.sample(self.names, draw.randint(1, len(self.names)))
-        leading = [
-            node.name for node in self.nodes.values() if node.up and node.core.leader_state is not None
-        ]
+        leading = [node.name for node in self.nodes.values() if node.up and node.core.leader_state is not None]
         if leading and draw.random() < ALONE:
             some = leading[-1:]
         kind = draw.choice((self.fill, self.fall_silent, self.cut_power))
@@ -153,9 +145,7 @@ class World(old_disk_world.World):
             if self.outages.random() < BOTH:
                 pairs |= {(name, other) for other, _name in pairs}
             self.silent |= pairs
-            self.after(
-                self.outages.uniform(*SILENT_S), lambda pairs=pairs: self.silent.difference_update(pairs)
-            )
+            self.after(self.outages.uniform(*SILENT_S), lambda pairs=pairs: self.silent.difference_update(pairs))
 
     def cut_power(self, some: Iterable[str]) -> None:
         """Cut the power of these members simultaneously. Each disk keeps synced data and any part of the rest."""

@@ -138,9 +138,7 @@ class Node:
         incarnation = self.incarnation
         self.world.after(self.world.disk_delay(), lambda: self.synced(incarnation, outputs, written))
 
-    def synced(
-        self, incarnation: int, outputs: list[messages.Output], written: list[messages.Persist]
-    ) -> None:
+    def synced(self, incarnation: int, outputs: list[messages.Output], written: list[messages.Persist]) -> None:
         if incarnation != self.incarnation or not self.up:
             return
         self.opened.writer.sync()
@@ -339,9 +337,7 @@ class World:
         for _copy in range(1 + (self.source.random() < self.duplication)):
             if self.source.random() < self.loss:
                 continue
-            delay = self.source.uniform(*self.latency) * (
-                10 if self.source.random() < self.duplication else 1
-            )
+            delay = self.source.uniform(*self.latency) * (10 if self.source.random() < self.duplication else 1)
             self.after(delay, lambda: self.arrive(sender, to, message))
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
@@ -480,9 +476,7 @@ class World:
         assert len(leaders) == 1, "one member leads"
         committed = {entry.data for entry in self.log.values()}
         assert set(self.done) <= committed, "I4: something acknowledged is gone"
-        assert not self.declined & committed, (
-            "I13: something was done of which a client was told that it was not"
-        )
+        assert not self.declined & committed, "I13: something was done of which a client was told that it was not"
         images = [list(image.encode(n.state)) for n in self.nodes.values()]
         assert all(observed == images[0] for observed in images), "states differ"
         keys = {key for key, _item in leaders[0].state.keys.pairs()}

@@ -61,9 +61,7 @@ def released(release, python=PYTHON):
             source = ["git", "-C", CHECKOUT, "archive", release.commit, "--", ".", ":!tests"]
             subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
             shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
-            script = (
-                "from distribution import wheels; wheels.EXTRAS = ('speed',); import distribution.__main__"
-            )
+            script = "from distribution import wheels; wheels.EXTRAS = ('speed',); import distribution.__main__"
             command = [sys.executable, "-c", script, "--pythons", version]
             subprocess.run(command, cwd=name, stdout=subprocess.DEVNULL, check=True)
             pathlib.Path(name, "dist", path.name).replace(path)

@@ -74,9 +74,13 @@ async def _inject_problems(chain):
 
 async def _change(camera, chain, text):
     page = camera.person.page
-    text = text.replace('version: "1"', 'version: "2"').replace("access_log off;", "access_log /dev/stdout;\n            gzip on;")  # fmt: skip
+    text = text.replace('version: "1"', 'version: "2"').replace(
+        "access_log off;", "access_log /dev/stdout;\n            gzip on;"
+    )
     await camera.person.go("change")
-    await page.get_by_label("Files to upload").set_input_files({"name": "chain.yaml", "mimeType": "", "buffer": text.encode()})  # fmt: skip
+    await page.get_by_label("Files to upload").set_input_files(
+        {"name": "chain.yaml", "mimeType": "", "buffer": text.encode()}
+    )
     await camera.take("change")
     await page.get_by_text("Rollout options").click()
     await page.get_by_role("textbox", name="Stages").fill("2, 25%, rest")
@@ -88,7 +92,10 @@ async def _change(camera, chain, text):
     await page.get_by_role("button", name="Apply").click()
     await expect(page.get_by_role("heading", name="Rollout of revision")).to_be_visible()
     with anyio.fail_after(mic_world.DEADLINE_S):
-        while chain.mic.ctx.state.latest_rollout.record.step < 1 or chain.mic.ctx.rollout_progress.waiting.code != "healthy_time":  # fmt: skip
+        while (
+            chain.mic.ctx.state.latest_rollout.record.step < 1
+            or chain.mic.ctx.rollout_progress.waiting.code != "healthy_time"
+        ):
             chain.world.clock.now += 8
             chain.report()
             await anyio.sleep(0.6)

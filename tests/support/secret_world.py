@@ -55,9 +55,7 @@ class System(shops.Shops):
         return await self.world.ask(self.at, verb, request, **how)
 
     async def put(self, value, name=NAME, *, how=None, **options):
-        result = await self.ask(
-            base.Verb.SECRET_PUT, secrets.Put(name=name, value=value, **options), **(how or {})
-        )
+        result = await self.ask(base.Verb.SECRET_PUT, secrets.Put(name=name, value=value, **options), **(how or {}))
         self.checked()
         return result
 
@@ -65,9 +63,7 @@ class System(shops.Shops):
         return await self.world.apply(self.at, document(*arguments, **options))
 
     async def get(self, name=NAME, version=0, **how):
-        code, answer = await self.ask(
-            base.Verb.SECRET_REVEAL, secrets.Reveal(name=name, version=version), **how
-        )
+        code, answer = await self.ask(base.Verb.SECRET_REVEAL, secrets.Reveal(name=name, version=version), **how)
         return code or msgspec.convert(answer, secrets.Value).value
 
     @property

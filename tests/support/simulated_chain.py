@@ -53,9 +53,7 @@ def with_applications(branches, shop="1", banner="welcome", pins=None):
         "signs": {"variables": {"banner": banner}, "templates": {"signs": signs}},
     }
     if pins:
-        whole["applications"]["shop"]["sites"] = {
-            site: {"variables": {"version": one}} for site, one in pins.items()
-        }
+        whole["applications"]["shop"]["sites"] = {site: {"variables": {"version": one}} for site, one in pins.items()}
     branch = whole["site_templates"]["branch"]
     branch["roles"]["signs"] = {"like": "signs"}
     branch["structure"]["a"].append("signs")
@@ -107,7 +105,9 @@ class Chain:
 
     async def start(self, text):
         self.mic.ctx.settled = True
-        await self.call(base.Verb.PERSON_ADD, people.AddPerson(name="ada", role="administrator", password="secret words"))  # fmt: skip
+        await self.call(
+            base.Verb.PERSON_ADD, people.AddPerson(name="ada", role="administrator", password="secret words")
+        )
         await self.apply(text, message="Add the branches")
         for server in self.mic.ctx.state.document.servers.keys() - self.ids.keys():
             self.ids[server] = await self.world.enroll(self.mic, server)
@@ -126,9 +126,7 @@ class Chain:
                 continue
             self._acks += 1
             epoch, parts = names.Epoch(9, self._acks), self._parts.setdefault(name, {})
-            for one in (
-                (application,) if application else by_application.application_names(target) or ("default",)
-            ):
+            for one in (application,) if application else by_application.application_names(target) or ("default",):
                 own, role = by_application.target_for_application(target, one), self.crashing.get(name)
                 is_own = role and applications.of_role(state.document, role) == one
                 parts[one] = _ack(
@@ -147,9 +145,7 @@ class Chain:
         request = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body or b"{}")
         if verb == base.Verb.LOG:
             now = self.world.clock.wall()
-            lines = (
-                () if request.get("after") else tuple(program_messages.LogLine(now, text) for text in OUTPUT)
-            )
+            lines = () if request.get("after") else tuple(program_messages.LogLine(now, text) for text in OUTPUT)
             return "", msgspec.json.encode(programs.LogView(request["role"], "", lines, "1.1", False, False))
         if verb in {base.Verb.DESCRIBE, base.Verb.ROLE}:
             role = self.mic.ctx.state.expanded.roles.get(request.get("role"))

@@ -37,7 +37,8 @@ class Database(msgspec.Struct, frozen=True):
 _REDIS = ("redis-cli", "-e", "-h", "{host}")
 _PSQL = ("psql", "-h", "{host}", "-U", "postgres", "-Atc")
 REDIS = Database(
-    "standbys.md", "redis-server", (*_REDIS, "ping"), (*_REDIS, "sadd", "k", "{value}"), "1", (*_REDIS, "smembers", "k"), 6379
+    "standbys.md", "redis-server", (*_REDIS, "ping"), (*_REDIS, "sadd", "k", "{value}"), "1",
+    (*_REDIS, "smembers", "k"), 6379
 )  # fmt: skip
 POSTGRESQL = Database(
     "standbys-postgresql.md", "postgres", (*_PSQL, "create table if not exists k (v int)"),
@@ -70,9 +71,7 @@ class Site:
         self.world = cluster.World(
             {name: addresses.ServerAddress(name, site, self.hosts[name]) for name, site in sites.items()}
         )
-        block = re.search(
-            r"```yaml\n(.*?)```", (PAGES / database.page).read_text(encoding="utf-8"), re.DOTALL
-        )
+        block = re.search(r"```yaml\n(.*?)```", (PAGES / database.page).read_text(encoding="utf-8"), re.DOTALL)
         assert block is not None
         (self.template,) = yaml.safe_load(block[1])["templates"].values()
         self.template["params"]["lease"] = f"{lease_s}s"
@@ -183,7 +182,9 @@ class Site:
         return msgspec.json.decode(ran.out) if ran.code == 0 else {"instances": [], "voters": []}
 
     def settle(self, *, site_votes: bool = True) -> tuple[str, str]:
-        """Wait until the voters are as expected, one instance is active and the other is synced. Return their servers."""
+        """Wait until the voters are as expected, one instance is active and the other is synced. Return
+        their servers.
+        """
         servers = {}
 
         def is_settled() -> bool:
@@ -241,9 +242,7 @@ class Writer:
         """Time before this moment does not count as a gap."""
         self._first = next(_RANGES)
         self._over = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._run, args=(name,), daemon=True) for name in site.servers
-        ]
+        self._threads = [threading.Thread(target=self._run, args=(name,), daemon=True) for name in site.servers]
 
     def __enter__(self) -> Self:
         for thread in self._threads:
@@ -281,9 +280,7 @@ class Writer:
     @property
     def longest_gap_s(self) -> float:
         ends = sorted(ended for _began, ended, _server, _number in self.acknowledged)
-        return round(
-            max(later - max(earlier, self.counted_from) for earlier, later in itertools.pairwise(ends)), 1
-        )
+        return round(max(later - max(earlier, self.counted_from) for earlier, later in itertools.pairwise(ends)), 1)
 
     def lost(self, server: str = "") -> int:
         """Return how many acknowledged writes are missing on a server, by default the last one that accepted any."""

@@ -54,9 +54,7 @@ logging.getLogger("pysyncobj").addHandler(logging.NullHandler())
 
 def verify(private: Mapping[type, Sequence[str]] = PRIVATE) -> None:
     """Raise LookupError with the names that this version of the library does not have."""
-    missing = [
-        f"{cls.__name__}.{name}" for cls, names in private.items() for name in names if not hasattr(cls, name)
-    ]
+    missing = [f"{cls.__name__}.{name}" for cls, names in private.items() for name in names if not hasattr(cls, name)]
     if missing:
         raise LookupError(f"pysyncobj has changed inside (missing {', '.join(missing)})")
 
@@ -69,9 +67,7 @@ class Machine:
 
     def __init__(self, state: mvcc.State) -> None:
         self.replica = replica.Replica(state)
-        self.on_applied: Callable[[commands.Command | None, mvcc.Result], None] = lambda _command, _result: (
-            None
-        )
+        self.on_applied: Callable[[commands.Command | None, mvcc.Result], None] = lambda _command, _result: None
 
     def apply(self, data: bytes) -> mvcc.Result:
         command = commands.decode(data)

@@ -26,9 +26,7 @@ async def missing(directory: pathlib.Path, acknowledged: list[int]) -> list[int]
     """
     argv = [sys.executable, "-m", "tests.support.stock_writer", str(directory), HELD]
     try:
-        looked = await asyncio.to_thread(
-            subprocess.run, argv, stdout=subprocess.PIPE, timeout=HANGS_S, check=False
-        )
+        looked = await asyncio.to_thread(subprocess.run, argv, stdout=subprocess.PIPE, timeout=HANGS_S, check=False)
     except subprocess.TimeoutExpired:
         return acknowledged
     assert looked.returncode in {0, SHUT}

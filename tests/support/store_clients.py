@@ -107,9 +107,7 @@ class Client:
         )
         return True
 
-    async def _write(
-        self, keys: tuple[bytes, ...], value: bytes, expected: bytes | None, counts: Counts
-    ) -> None:
+    async def _write(self, keys: tuple[bytes, ...], value: bytes, expected: bytes | None, counts: Counts) -> None:
         """Write the value to all keys in one transaction, with a marker key that proves that it was applied."""
         self._request += 1
         request = commands.RequestId(self._session, self._request, self._request)
@@ -128,14 +126,10 @@ class Client:
         kind = history.Kind.PUT if expected is None else history.Kind.SWAP
         done = None if reply is None else reply.succeeded
         revision = 0 if reply is None else reply.revision
-        self.operations += [
-            history.Operation(kind, key, start, end, value, expected, done, revision) for key in keys
-        ]
+        self.operations += [history.Operation(kind, key, start, end, value, expected, done, revision) for key in keys]
         for item in () if reply is None else reply.items:
             self.operations.append(
-                history.Operation(
-                    history.Kind.GET, item.key, start, end, item.value, revision=item.mod_revision
-                )
+                history.Operation(history.Kind.GET, item.key, start, end, item.value, revision=item.mod_revision)
             )
 
     async def _resolved(self, txn: commands.Txn, counts: Counts) -> service.Reply | None:

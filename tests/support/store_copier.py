@@ -46,9 +46,7 @@ async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyn
     """Serve a copy to one receiver, as the coordinator does on its port."""
     try:
         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
-        giver = copying.CopySender(
-            msgspec.msgpack.decode(await reader.readexactly(size), type=copying.CopyPosition)
-        )
+        giver = copying.CopySender(msgspec.msgpack.decode(await reader.readexactly(size), type=copying.CopyPosition))
         while True:
             frame = giver.next_frame(store.source())
             if frame is None:
@@ -95,9 +93,7 @@ def main(base: pathlib.Path, name: str, *, early: bool) -> None:
     part.mkdir()
     with files.lock_directory(part) as held:
         identity = journal.Identity(ours.CLUSTER, name, ended.sealed)
-        recovery.create_from_snapshot(
-            held, identity, ours.Random(), copying.initial_snapshot(ours.CLUSTER, ended)
-        )
+        recovery.create_from_snapshot(held, identity, ours.Random(), copying.initial_snapshot(ours.CLUSTER, ended))
     member_setup.rename_durably(part, made)
 
 

@@ -124,9 +124,7 @@ class Place:
             found = journal.read_identity(held)
             assert found is not None
             image = files.read(held, found.cluster)
-        assert found.members == handover.decode(self.file.read_bytes()).members, (
-            "the file names another group"
-        )
+        assert found.members == handover.decode(self.file.read_bytes()).members, "the file names another group"
         members = {(one.server, one.address) for one in membership.parse_members(found.members)}
         assert {address for _server, address in members} == set(ADDRESSES.values())
         marks = {item.key: item.value for item in image.items if item.key.startswith(b"/mark/")}

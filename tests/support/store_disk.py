@@ -187,7 +187,5 @@ def _torn(content: _Content, source: random.Random) -> bytes:
     size = source.choice((len(content.durable), len(content.volatile)))
     new = bytes(content.volatile[:size]).ljust(size, b"\0")
     old = content.durable[:size].ljust(size, b"\0")
-    pages = (
-        (new if source.random() < 0.5 else old)[at : at + PAGE_BYTES] for at in range(0, size, PAGE_BYTES)
-    )
+    pages = ((new if source.random() < 0.5 else old)[at : at + PAGE_BYTES] for at in range(0, size, PAGE_BYTES))
     return b"".join(pages)

@@ -63,9 +63,7 @@ class Nemesis:
         self.done: collections.Counter[str] = collections.Counter()
 
     def kinds(self) -> tuple[str, ...]:
-        left_out = (NETWORK if self._network is None else frozenset()) | (
-            POWER if self._disk is None else frozenset()
-        )
+        left_out = (NETWORK if self._network is None else frozenset()) | (POWER if self._disk is None else frozenset())
         return tuple(kind for kind in FAULTS if kind not in left_out)
 
     async def strike(self, kind: str) -> None:
@@ -271,9 +269,7 @@ async def lived(base: pathlib.Path, life: Life) -> Result:
         await group.make()
         os.sync()  # files from before the first power cut must be durable too
         await group.start()
-        clients = [
-            store_clients.Client(env.base, number, group.pool, life.seed) for number in range(1, CLIENTS + 1)
-        ]
+        clients = [store_clients.Client(env.base, number, group.pool, life.seed) for number in range(1, CLIENTS + 1)]
         counts = store_clients.Counts(set(), set(), acks=[])
         nemesis = Nemesis(group, env, random.Random(life.seed))
         await _suffered(life, nemesis, clients, counts)
@@ -332,9 +328,7 @@ async def _suffered(
         await asyncio.gather(*running, return_exceptions=True)
 
 
-async def _progress(
-    running: Sequence["asyncio.Future[None]"], counts: store_clients.Counts, more: int
-) -> None:
+async def _progress(running: Sequence["asyncio.Future[None]"], counts: store_clients.Counts, more: int) -> None:
     """Wait for the given number of further acknowledgements."""
     wanted, ends = len(counts.acks) + more, time.monotonic() + PROGRESS_S
     while len(counts.acks) < wanted:
@@ -351,9 +345,7 @@ async def _marks(group: store_moves.Group) -> set[bytes]:
     found = []
     for name in group.names:
         link = await group.reach(name)
-        found.append(
-            {item.key.removeprefix(store_clients.MARKS) for item in await link.scan(store_clients.MARKS)}
-        )
+        found.append({item.key.removeprefix(store_clients.MARKS) for item in await link.scan(store_clients.MARKS)})
         await link.close()
     assert all(one == found[0] for one in found), "members hold different keys"
     return found[0]

@@ -1,8 +1,8 @@
 """Checks whether some order of all operations explains what the clients of a store observed (linearizability).
 
-Pure. Two independent checkers: `LinearizabilityChecker` searches an order for one key from values and times alone; `contradictions`
-compares the revisions in the answers with times and values. Law: an operation without an end may have taken effect at
-any time after its start, or never; no other deviation is allowed.
+Pure. Two independent checkers: `LinearizabilityChecker` searches an order for one key from values and times alone;
+`contradictions` compares the revisions in the answers with times and values. Law: an operation without an end may have
+taken effect at any time after its start, or never; no other deviation is allowed.
 """
 
 import enum
@@ -118,11 +118,7 @@ def unexplained(operations: Iterable[Operation]) -> list[str]:
 
 def contradictions(operations: Iterable[Operation]) -> list[str]:
     """A sentence for every answer whose revision contradicts another one, a value or a time."""
-    return [
-        sentence
-        for _key, of_key in sorted(_by_key(operations).items())
-        for sentence in _contradictions(of_key)
-    ]
+    return [sentence for _key, of_key in sorted(_by_key(operations).items()) for sentence in _contradictions(of_key)]
 
 
 def _contradictions(operations: Sequence[Operation]) -> Iterator[str]:

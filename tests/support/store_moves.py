@@ -51,9 +51,7 @@ class Group(groups.Group):
     async def make(self) -> None:
         wall = ours.Clock().wall()
         issuer = authority.create_authority(ours.CLUSTER, wall)
-        identities = {
-            name: authority.create_identity(issuer, names.ServerId(name), wall) for name in self.pool
-        }
+        identities = {name: authority.create_identity(issuer, names.ServerId(name), wall) for name in self.pool}
         self._plan(identities)
         self._copies(())
         for name in self.names:

@@ -85,6 +85,4 @@ class Network:
 
 def _ip(lines: Sequence[str], space: str | None = None) -> None:
     words = ["ip"] if space is None else ["ip", "-n", space]
-    subprocess.run(
-        [*words, "-batch", "-"], input="\n".join(lines), text=True, check=True, capture_output=True
-    )
+    subprocess.run([*words, "-batch", "-"], input="\n".join(lines), text=True, check=True, capture_output=True)

@@ -29,9 +29,7 @@ class Line(msgspec.Struct, frozen=True):
 
 def block(holding: str) -> tuple[Line, ...]:
     """The only block of the pages that contains these words."""
-    blocks = [
-        one for page in sorted(PAGES.glob("*.md")) for one in _BLOCK.findall(page.read_text(encoding="utf-8"))
-    ]
+    blocks = [one for page in sorted(PAGES.glob("*.md")) for one in _BLOCK.findall(page.read_text(encoding="utf-8"))]
     found = [one for one in blocks if holding in one]
     assert len(found) == 1, f"{len(found)} blocks hold {holding!r}"
     lines = [_LINE.match(line) for line in found[0].splitlines()]

@@ -118,9 +118,7 @@ def understood(ask: api_client.Ask) -> tuple[routes.Route, Any]:
         if match is None or route.method != ask.method:
             continue
         assert len(ask.body) <= route.body.size_bytes, "the server reads no more than the table says"
-        query = parameters.validated_query(
-            urllib.parse.parse_qs(parts.query, keep_blank_values=True), route.query
-        )
+        query = parameters.validated_query(urllib.parse.parse_qs(parts.query, keep_blank_values=True), route.query)
         request_parts = parameters.RequestParts(
             path={name: urllib.parse.unquote(value) for name, value in match.groupdict().items()},
             query=query,

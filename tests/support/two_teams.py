@@ -1,6 +1,7 @@
 """A real coordinator on a memory store, with two branches that run a shop and signs, and a virtual clock.
 
-Each application of a simulated server follows its own view of the target. A window stays closed until the test opens it.
+Each application of a simulated server follows its own view of the target. A window stays closed until the test opens
+it.
 """
 
 import json
@@ -30,9 +31,7 @@ def source(shop="1", signs="1", *changes, is_declared=True):
     sections = {
         name: {
             "variables": {name: version},
-            "templates": {
-                name: {"type": "process", "params": {"command": [name, f"{{var:{name}}}", "{var:region}"]}}
-            },
+            "templates": {name: {"type": "process", "params": {"command": [name, f"{{var:{name}}}", "{var:region}"]}}},
         }
         for name, version in zip(PROGRAMS, (shop, signs), strict=True)
     }
@@ -128,9 +127,7 @@ class Teams:
 
     def versions(self, program, position=1):
         """Return the version of a program at each branch, as in `2 1`."""
-        return " ".join(
-            self._role(self.servers[name], program).params["command"][position] for name in SERVERS
-        )
+        return " ".join(self._role(self.servers[name], program).params["command"][position] for name in SERVERS)
 
     def _role(self, server, program, pointer=None):
         pointer = pointer or server.runs.get(program) or server.runs[applications.DEFAULT]
@@ -176,9 +173,7 @@ class Teams:
             listed = by_application.application_names(server.target) or (applications.DEFAULT,)
             first = server.runs.get(applications.DEFAULT, server.target.active)
             server.runs = {name: server.runs.get(name, first) for name in listed}
-            self._report(
-                server, by_application.combine_acks({name: self._step(server, name) for name in listed})
-            )
+            self._report(server, by_application.combine_acks({name: self._step(server, name) for name in listed}))
         self.ctx.master.convergence.tick(self.world.clock.now)
 
     def _step(self, server, application):
@@ -187,16 +182,12 @@ class Teams:
             server.runs[application],
         )
         wanted = effective.running_revision(target, server.id, server.site)
-        programs = [
-            one for one in PROGRAMS if application == (one if one in server.runs else applications.DEFAULT)
-        ]
+        programs = [one for one in PROGRAMS if application == (one if one in server.runs else applications.DEFAULT)]
         code, servers = "", self.documents[target.active.digest].document.servers
         if target.restart_policy and any(
             self._role(server, one, current) != self._role(server, one, wanted) for one in programs
         ):
-            owed = restarts.conditions(
-                target.restart_policy, servers, server.name, current.revision, wanted.revision
-            )
+            owed = restarts.conditions(target.restart_policy, servers, server.name, current.revision, wanted.revision)
             if owed and owed.period and server.open.isdisjoint(programs):
                 code = messages.WINDOW_CLOSED
             elif owed and target.restart_policy.hold.halts(server.id) and not restarts.overrides_halt(owed):

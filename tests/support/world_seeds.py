@@ -21,10 +21,7 @@ def world(seed: int, number: int) -> int:
 
 def sweep(cases: Iterable[object], quick: int) -> list[object]:
     """Return the cases of a test as parameters. Only the first `quick` cases run outside `make soak`."""
-    return [
-        pytest.param(case, marks=() if number < quick else pytest.mark.soak)
-        for number, case in enumerate(cases)
-    ]
+    return [pytest.param(case, marks=() if number < quick else pytest.mark.soak) for number, case in enumerate(cases)]
 
 
 def story(events: Sequence[tuple[float, str]]) -> list[str]:

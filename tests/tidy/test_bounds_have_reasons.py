@@ -21,6 +21,4 @@ def test_every_bound_has_a_reason() -> None:
 def test_every_bound_is_a_positive_number() -> None:
     bounds = {name: value for name, value in vars(limits).items() if CONSTANT.match(f"{name} =")}
     assert bounds
-    assert {
-        name: value for name, value in bounds.items() if not isinstance(value, int | float) or value <= 0
-    } == {}
+    assert {name: value for name, value in bounds.items() if not isinstance(value, int | float) or value <= 0} == {}

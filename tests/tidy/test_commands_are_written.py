@@ -1,4 +1,5 @@
-"""Commands and pages agree: every command and option stands in docs/reference/commands.md, and no page names one that does not exist.
+"""Commands and pages agree: every command and option stands in docs/reference/commands.md, and no page names one that
+does not exist.
 
 The page below its line of `MARK` is what the commands say of themselves. After a change that is meant:
 `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_commands_are_written.py`, then read the difference.
@@ -73,7 +74,9 @@ GUIDES = {
     "validate": "changes.md",
     "web": "web-ui.md",
 }
-"""The guide that shows a command, or all commands of a group, in use. The entry links to it instead of giving examples."""
+"""The guide that shows a command, or all commands of a group, in use. The entry links to it instead of
+giving examples.
+"""
 FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 INLINE = re.compile(r"`([^`\n]+)`")
 CALL = re.compile(r"(?:^\s*|\$ |\$\(|; ?|\.venv/bin/)tiercast ([a-z][^#|;&)`]*)")
@@ -109,9 +112,7 @@ def flags(command: click.Command) -> set[str]:
 
 
 def _context(command: click.Command) -> click.Context:
-    return click.Context(
-        command, help_option_names=["-h", "--help"]
-    )  # click keeps these names with the command
+    return click.Context(command, help_option_names=["-h", "--help"])  # click keeps these names with the command
 
 
 def described_options(command: click.Command) -> Iterator[tuple[str, str]]:
@@ -199,9 +200,7 @@ def entry(words: tuple[str, ...], command: click.Command, links: dict[str, str])
     original = next(other for other, one in commands() if one is command)
     if original != words:
         return f"### {path}\n\nThis command is an alias of {link_to(original)}.\n"
-    taken = " ".join(
-        piece for piece in command.collect_usage_pieces(_context(command)) if piece != "[OPTIONS]"
-    )
+    taken = " ".join(piece for piece in command.collect_usage_pieces(_context(command)) if piece != "[OPTIONS]")
     has_guide = words[0] in GUIDES or " ".join(words) in GUIDES
     examples = [] if has_guide else [line for line in help_examples(command) if line != path]
     parts = (
@@ -230,14 +229,10 @@ def render_commands() -> str:
     reported, common = "", common_options()
     links = dict.fromkeys(common.values(), "[Common options](#common-options)")
     for section in main.SECTIONS:
-        names = [
-            name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH
-        ]
+        names = [name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH]
         own = [entry(words, command, links) for words, command in commands() if words[0] in names]
         reported += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
-    heading = (
-        "\n## Common options\n\nA command accepts these options if its entry or its group lists them.\n\n"
-    )
+    heading = "\n## Common options\n\nA command accepts these options if its entry or its group lists them.\n\n"
     return reported + heading + "".join(f"{line}\n" for _, line in sorted(common.items()))
 
 
@@ -302,12 +297,8 @@ def parse_error(words: list[str]) -> str:
     try:
         command.make_context(command.name, words, parent=context).close()
     except click.UsageError as error:
-        about_a_file = isinstance(
-            getattr(getattr(error, "param", None), "type", None), click.Path | click.File
-        )
-        return (
-            "" if about_a_file and not isinstance(error, click.MissingParameter) else error.format_message()
-        )
+        about_a_file = isinstance(getattr(getattr(error, "param", None), "type", None), click.Path | click.File)
+        return "" if about_a_file and not isinstance(error, click.MissingParameter) else error.format_message()
     return ""
 
 

@@ -1,4 +1,5 @@
-"""The reference pages of the document: their tables of fields match the code, and every example does what its page says.
+"""The reference pages of the document: their tables of fields match the code, and every example does what its page
+says.
 
 After an intended change of fields, run `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_document_page.py`.
 """
@@ -45,7 +46,9 @@ FLAT = {
     "SiteServer": "SourceServer",
     "ApplicationRollout": "Rollout",
 }
-"""The table of each of these parts links to the part that it extends, and omits that part's fields unless they are in `REDEFINED`."""
+"""The table of each of these parts links to the part that it extends, and omits that part's fields unless they are in
+`REDEFINED`.
+"""
 REDEFINED = {("SiteServer", "interfaces"), ("ApplicationRollout", "window")}
 RESERVED = {"Transition"}
 """Only Tiercast writes these parts, so they have no table."""
@@ -94,9 +97,7 @@ def test_every_rule_stands_in_the_page_once() -> None:
 
 
 @pytest.mark.parametrize(("rule", "wrong", "right"), STATIC.findall(TEXT))
-def test_an_example_of_a_rule_breaks_that_rule_and_the_next_one_none(
-    rule: str, wrong: str, right: str
-) -> None:
+def test_an_example_of_a_rule_breaks_that_rule_and_the_next_one_none(rule: str, wrong: str, right: str) -> None:
     assert rule in {found.rule for found in check(plain(wrong)).findings}
     assert check(plain(right)).findings == ()
 
@@ -148,9 +149,7 @@ def test_the_overrides_of_the_page_let_a_program_leave_a_lost_server() -> None:
     before = transition.DocumentInUse(names.Version(1, 1), document(there), THERE)
     for overrides, refused in ({}, ["D4", "D10"]), (OVERRIDES, []):
         target = document(moved, overrides)
-        made = transition.plan(
-            [before], target, CATALOGUE, today=TODAY, absent=frozenset({names.ServerName("n1")})
-        )
+        made = transition.plan([before], target, CATALOGUE, today=TODAY, absent=frozenset({names.ServerName("n1")}))
         assert [refusal.rule for refusal in made.refusals] == refused
 
 
@@ -195,9 +194,7 @@ def _value(reported: Any) -> str:
         return f"map of {_value(below)}" if below else "map"
     if reported.get("format") == "date":
         return "date"
-    return {"string": "text", "integer": "number", "boolean": "true or false"}.get(
-        reported.get("type"), "any"
-    )
+    return {"string": "text", "integer": "number", "boolean": "true or false"}.get(reported.get("type"), "any")
 
 
 def test_the_tables_of_fields_are_what_the_code_says() -> None:

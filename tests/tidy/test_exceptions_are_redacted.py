@@ -1,4 +1,6 @@
-"""What a caught exception says reaches people through `coordinator.support.redaction` alone: its own text may quote a secret."""
+"""What a caught exception says reaches people through `coordinator.support.redaction` alone: its own text may quote a
+secret.
+"""
 
 import ast
 import re
@@ -74,6 +76,4 @@ def test_every_exception_to_the_rule_is_needed() -> None:
     for prefix in QUOTED_ON_PURPOSE:
         paths = [path for place, path in places.items() if place.startswith(prefix)]
         assert paths, prefix
-        assert prefix.endswith("redaction.py") or any(list(texts(tree.syntax(path))) for path in paths), (
-            prefix
-        )
+        assert prefix.endswith("redaction.py") or any(list(texts(tree.syntax(path))) for path in paths), prefix

@@ -8,7 +8,10 @@ from tests.tidy import tree
 MIB = 1024 * 1024
 DAY_S = 86400.0
 FIGURES = [
-    ("reference/access.md", f"A password must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} characters"),
+    (
+        "reference/access.md",
+        f"A password must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} characters",
+    ),
     ("reference/access.md", f"({limits.PASSWORD_MEMORY_KIB // 1024} MiB, three passes)"),
     ("reference/access.md", f"two hashes at a time and queues up to {limits.PASSWORDS_WAITING} more"),
     ("reference/access.md", f"{limits.TRIES_AT_ACCOUNT} attempts, then one every {limits.TRY_AT_ACCOUNT_S:.0f} s"),
@@ -28,7 +31,10 @@ FIGURES = [
     ("reference/servers.md", f"rotated at {limits.LOG_ROTATE_BYTES // MIB} MiB"),
     ("reference/states.md", f"heartbeat that is at most {limits.SILENT_S:.0f} seconds old"),
     ("reference/rollouts.md", f"up to {limits.ROLLOUT_STAGES} stages"),
-    ("how-to/troubleshooting.md", f"A worker process that crashes three times in a row, each within {limits.CRASH_WINDOW_S:.0f} s"),
+    (
+        "how-to/troubleshooting.md",
+        f"A worker process that crashes three times in a row, each within {limits.CRASH_WINDOW_S:.0f} s",
+    ),
     ("reference/servers.md", f"one request of at most {limits.FRAME_BYTES_UNAUTHENTICATED // 1024} KiB"),
     ("reference/servers.md", f"| {limits.PORT_SHELL} | Server agent"),
     ("reference/servers.md", f"| {limits.PORT_MIC} | Coordinator"),
@@ -53,7 +59,7 @@ FIGURES = [
     ("reference/kv.md", f"the last {limits.STORE_HISTORY_REVISIONS:,} changes"),
     ("reference/kv.md", f"{limits.KV_LEASE_MIN_S:.0f} s to {limits.KV_LEASE_MAX_S / DAY_S:.0f} days"),
     ("reference/api.md", f"when the wait ends (at most {limits.HTTP_WAIT_S:.0f} s)"),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize(("page", "expected_text"), FIGURES)

@@ -42,9 +42,7 @@ def test_the_lock_answers_everything_that_the_project_asks_for() -> None:
     missing = [
         str(wanted)
         for wanted in declared_requirements()
-        if not wanted.specifier.contains(
-            pins.get(utils.canonicalize_name(wanted.name), ("0", ""))[0], prereleases=True
-        )
+        if not wanted.specifier.contains(pins.get(utils.canonicalize_name(wanted.name), ("0", ""))[0], prereleases=True)
     ]
     assert not missing, "run make lock"
 

@@ -1,4 +1,5 @@
-"""Keeps the project's former private words out of new names. The glossary and the field's literature have the usual terms.
+"""Keeps the project's former private words out of new names. The glossary and the field's literature have the usual
+terms.
 
 A word counts as a whole part of an identifier or of a file name. The remaining uses are ordinary English
 or names that a release has frozen. Lower a limit when you remove some of them.

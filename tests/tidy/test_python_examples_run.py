@@ -15,6 +15,4 @@ def test_each_page_with_python_examples_is_run_by_a_test():
     pages = [str(path.relative_to(manual.DOCS)) for path in manual.DOCS.rglob("*.md")]
     assert set(filter(manual.python_examples, pages)) == TESTS.keys()
     for page, test in TESTS.items():
-        assert (
-            f'python_examples("{page}")' in (manual.DOCS.parent / "tests" / "integration" / test).read_text()
-        )
+        assert f'python_examples("{page}")' in (manual.DOCS.parent / "tests" / "integration" / test).read_text()

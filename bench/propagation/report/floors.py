@@ -17,10 +17,7 @@ def times(row: results.Row, rows: Sequence[results.Row]) -> Sequence[str]:
     cells. A cell is empty if that tree did not run.
     """
     by_system = {other.kind.system: other for other in rows if _same_work(row.kind, other.kind)}
-    return [
-        f"{row.convergence_ms / by_system[tree].convergence_ms:.1f}" if tree in by_system else ""
-        for tree in TREES
-    ]
+    return [f"{row.convergence_ms / by_system[tree].convergence_ms:.1f}" if tree in by_system else "" for tree in TREES]
 
 
 def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
@@ -30,9 +27,7 @@ def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
     lines = []
     for row in rows:
         if row.kind.system == "tiercast":
-            ratios = [
-                f"{ratio} times {tree}" for tree, ratio in zip(TREES, times(row, rows), strict=True) if ratio
-            ]
+            ratios = [f"{ratio} times {tree}" for tree, ratio in zip(TREES, times(row, rows), strict=True) if ratio]
             if ratios:
                 size = results.size(row.kind.document_bytes)
                 lines.append(f"{row.name}, {row.kind.change} change of {size}: {', '.join(ratios)}")

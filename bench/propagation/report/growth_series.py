@@ -47,9 +47,7 @@ class Curve(msgspec.Struct, frozen=True):
             Axis.DOCUMENT: results.size(kind.document_bytes),
         }
         fixed_text = ", ".join(words for axis, words in fixed.items() if axis is not self.axis)
-        return (
-            f"growth with {self.axis}: {fixed_text}, {kind.change} change, mode {kind.mode}, {kind.transport}"
-        )
+        return f"growth with {self.axis}: {fixed_text}, {kind.change} change, mode {kind.mode}, {kind.transport}"
 
     @property
     def head(self) -> Sequence[str]:

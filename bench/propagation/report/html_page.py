@@ -32,7 +32,7 @@ svg .linear { stroke: var(--faint); stroke-dasharray: 4 4; } svg polyline { stro
 svg polyline.ours { fill: none; stroke: var(--ours); } svg polyline.theirs { fill: none; stroke: var(--theirs); }
 svg polyline.faint { fill: none; stroke: var(--faint); stroke-dasharray: 1 3; stroke-linecap: round; }
 .wide { overflow-x: auto; } .partial { color: #b3261e; font-weight: 600; } td, th { white-space: nowrap; }
-"""
+"""  # noqa: E501 verbatim text
 
 
 class ReportContent(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,9 +67,7 @@ def page(content: ReportContent) -> str:
             _table(results.HEAD, map(results.cells, some)),
         ]
     if grown:
-        parts.append(
-            "<h2>How it grows</h2><p class='faint'>Both axes logarithmic; dashed: exactly with its axis.</p>"
-        )
+        parts.append("<h2>How it grows</h2><p class='faint'>Both axes logarithmic; dashed: exactly with its axis.</p>")
     for curve in grown:
         parts += [
             svg_plots.drawn(curve),
@@ -138,8 +136,7 @@ def _line(row: results.Row, drawn: str, caption: str) -> str:
 def _figure(title: str, lines: Sequence[str]) -> str:
     height = LINE_PX * len(lines) + LINE_PX
     drawn = "\n".join(
-        f'<g transform="translate(0 {LINE_PX * (number + 1)})">{line}</g>'
-        for number, line in enumerate(lines)
+        f'<g transform="translate(0 {LINE_PX * (number + 1)})">{line}</g>' for number, line in enumerate(lines)
     )
     size = f'width="{WIDTH_PX}" height="{height}" viewBox="0 0 {WIDTH_PX} {height}"'
     heading = f'<text x="{LABEL_PX}" y="{BAR_PX - 2}" font-weight="600">{_safe(title)}</text>'
@@ -155,9 +152,7 @@ def _table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
 def _notes(content: ReportContent) -> str:
     present = dict.fromkeys(row.kind.system for row in content.rows)
     lines = [
-        f"<li><b>{_safe(name)}</b>: {_safe(content.lacks[name])}</li>"
-        for name in present
-        if content.lacks.get(name)
+        f"<li><b>{_safe(name)}</b>: {_safe(content.lacks[name])}</li>" for name in present if content.lacks.get(name)
     ]
     missing_items = dict.fromkeys(
         f"<li><b>{_safe(missing.system)}</b>: {_safe(missing.missing)}</li>" for missing in content.missing

@@ -15,9 +15,7 @@ OURS, THEIRS = "#0b6e4f", "#7d8ca3"
 def check() -> None:
     """Raise `UsageError` if matplotlib is not installed."""
     if importlib.util.find_spec("matplotlib") is None:
-        raise errors.UsageError(
-            "writing a PNG file requires matplotlib", hint="install tiercast[bench], or use --html"
-        )
+        raise errors.UsageError("writing a PNG file requires matplotlib", hint="install tiercast[bench], or use --html")
 
 
 def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str] = ()) -> None:

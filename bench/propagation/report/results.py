@@ -147,14 +147,10 @@ def rows(results: Iterable[Result]) -> Sequence[Row]:
 
 def _row(kind: Kind, some: Sequence[Result]) -> Row:
     moved = [
-        result.hops[hop].bytes_down / result.agents
-        for result in some
-        for hop in result.hops
-        if hop.endswith("-agent")
+        result.hops[hop].bytes_down / result.agents for result in some for hop in result.hops if hop.endswith("-agent")
     ]
     agents = [
-        sum(p.cpu_s for p in result.processes if p.role == running_system.AGENTS) / result.agents
-        for result in some
+        sum(p.cpu_s for p in result.processes if p.role == running_system.AGENTS) / result.agents for result in some
     ]
     mic = [p.cpu_s for result in some for p in result.processes if p.name == "mic"]
     return Row(

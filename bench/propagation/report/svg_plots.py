@@ -46,11 +46,7 @@ def drawn(curve: growth_series.Curve) -> str:
     title = html.escape(curve.title)
     size = f'width="{WIDTH_PX}" height="{HEIGHT_PX}" viewBox="0 0 {WIDTH_PX} {HEIGHT_PX}"'
     heading = f'<text x="{LEFT_PX}" y="14" font-weight="600">{title}</text>'
-    return (
-        f'<figure><svg {size} role="img" aria-label="{title}">{heading}\n'
-        + "\n".join(parts)
-        + "</svg></figure>"
-    )
+    return f'<figure><svg {size} role="img" aria-label="{title}">{heading}\n' + "\n".join(parts) + "</svg></figure>"
 
 
 def _known(xs: Sequence[float], ys: Sequence[float | None]) -> list[tuple[float, float]]:
@@ -64,9 +60,7 @@ def _frame(curve: growth_series.Curve, scale: _Scale) -> str:
     for value in scale.decades():
         y = scale.y(value)
         lines.append(f'<line class="grid" x1="{LEFT_PX}" x2="{right}" y1="{y:.1f}" y2="{y:.1f}"/>')
-        lines.append(
-            f'<text class="faint" x="{LEFT_PX - 8}" y="{y + 4:.1f}" text-anchor="end">{value:g} ms</text>'
-        )
+        lines.append(f'<text class="faint" x="{LEFT_PX - 8}" y="{y + 4:.1f}" text-anchor="end">{value:g} ms</text>')
     for row in curve.rows:
         x, mark = scale.x(curve.value_of(row)), "*" if row.loaded else ""
         words = html.escape(curve.label(row) + mark)

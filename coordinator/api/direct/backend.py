@@ -26,7 +26,9 @@ class Feed(Protocol):
 
 
 class Shortcut(Protocol):
-    """Executes simple requests of one token without a task. The ordinary handler gets every request that it declines."""
+    """Executes simple requests of one token without a task. The ordinary handler gets every request that it
+    declines.
+    """
 
     @property
     def favours_watchers(self) -> bool:
@@ -64,7 +66,9 @@ class Backend(Protocol):
 
 
 class TokenChecks:
-    """Checks one token for all its streams. A change that wakes thousands of streams then costs two reads of the store."""
+    """Checks one token for all its streams. A change that wakes thousands of streams then costs two reads
+    of the store.
+    """
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

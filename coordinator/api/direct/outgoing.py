@@ -13,8 +13,9 @@ FLUSH_BYTES = 64 * 1024
 
 
 class Outgoing:
-    """Writes the first frame of an iteration of the event loop at once, and combines the others into few writes. Tasks wait for a turn before they produce
-    a response, so a client that does not read causes no further work and no growing buffer.
+    """Writes the first frame of an iteration of the event loop at once, and combines the others into few writes. Tasks
+    wait for a turn before they produce a response, so a client that does not read causes no further work and no growing
+    buffer.
     """
 
     def __init__(
@@ -65,7 +66,9 @@ class Outgoing:
         return now - max(self.blocked_since, self._progressed_at)
 
     async def reserve(self, claim: budgets.MessageReservation, size_bytes: int) -> None:
-        """Wait until `claim` holds room for a response. The caller must release the claim, even after a cancellation."""
+        """Wait until `claim` holds room for a response. The caller must release the claim, even after a
+        cancellation.
+        """
         async with self._reserving:  # the port's queue then has one entry for each connection
             granted = asyncio.Event()
             claim.wait(size_bytes, granted.set)

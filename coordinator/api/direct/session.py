@@ -286,9 +286,7 @@ class Session(asyncio.Protocol):
                 if len(body) <= budgets.SMALL_BYTES:
                     if request.verb in _WAITING:
                         await self._outgoing.take_turn()
-                elif not self._outgoing.share.has_room(
-                    len(body), 1 if request.verb in _READS else budgets.OVERDRAFT
-                ):
+                elif not self._outgoing.share.has_room(len(body), 1 if request.verb in _READS else budgets.OVERDRAFT):
                     call, size_bytes = _to_repeated_call(request.verb, call, body), len(body)
                     del body
                     body = await self._read_again(request.verb, call, size_bytes)
@@ -300,9 +298,7 @@ class Session(asyncio.Protocol):
             _LOG.crashed("request failed", verb=request.verb)
             text = "the coordinator had an internal error while handling this request"
             response = _error_response(number, errors.TiercastError(text, hint="see the coordinator's log"))
-        if (
-            response.code != errors.UnauthenticatedError.code
-        ):  # a revoked token cannot keep its connection open
+        if response.code != errors.UnauthenticatedError.code:  # a revoked token cannot keep its connection open
             self._active_at = self._loop.time()
         self._backend.count(request.verb, response.code)
         if request.verb not in _WAITING and request.verb not in _READS:
@@ -355,9 +351,7 @@ class Session(asyncio.Protocol):
         finally:
             claim.release()
 
-    async def _reserve_batch(
-        self, feed: backend.Feed, claim: budgets.MessageReservation, size_bytes: int
-    ) -> None:
+    async def _reserve_batch(self, feed: backend.Feed, claim: budgets.MessageReservation, size_bytes: int) -> None:
         if size_bytes > budgets.SMALL_BYTES and not claim.resize(size_bytes):
             if self._outgoing.blocked_since is not None:
                 feed.pause()

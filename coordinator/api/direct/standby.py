@@ -3,8 +3,8 @@
 Invariants:
 
 - Every request reads its token and its keys from etcd with a quorum, as on the active coordinator.
-- A standby has no term in which to write, so it cannot audit a denial. It leaves such a request to the active coordinator, together
-  with the keys that only the active coordinator knows, and does not say why.
+- A standby has no term in which to write, so it cannot audit a denial. It leaves such a request to the active
+  coordinator, together with the keys that only the active coordinator knows, and does not say why.
 """
 
 import asyncio
@@ -125,9 +125,7 @@ class Standby:
         is_of_master = self._rules is not None and person.domain == self._rules.master_domain
         rules = await self._read_rules(now - DOCUMENT_S if is_of_master else now)
         if person.domain != rules.master_domain and person.domain not in rules.domains:
-            raise errors.UnauthenticatedError(
-                f"your account's domain {person.domain} is no longer in the document"
-            )
+            raise errors.UnauthenticatedError(f"your account's domain {person.domain} is no longer in the document")
         return person, rules
 
     async def _read_rules(self, since: float) -> _Rules:

@@ -111,9 +111,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
         )
 
 
-def identify_owner(
-    pem: bytes, cluster: names.ClusterId, wall: float
-) -> peers.PeerIdentity | peers.TokenCertIdentity:
+def identify_owner(pem: bytes, cluster: names.ClusterId, wall: float) -> peers.PeerIdentity | peers.TokenCertIdentity:
     """Return the owner of a certificate. Raises `IdentityError` if the certificate belongs to another cluster."""
     try:
         program = certificates.program_identity(x509.load_pem_x509_certificate(pem))

@@ -122,9 +122,7 @@ def check_permissions(rights: key_access.Rights, request: Any) -> None:
                 check_permissions(rights, item.request_txn)
             case "request_range":
                 rights.check_read(
-                    spans.from_request_range(
-                        item.request_range.key, item.request_range.range_end
-                    ).common_prefix
+                    spans.from_request_range(item.request_range.key, item.request_range.range_end).common_prefix
                 )
             case "request_put":
                 rights.check_write(spans.from_request_range(item.request_put.key, b"").start)

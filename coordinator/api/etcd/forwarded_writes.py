@@ -92,9 +92,7 @@ class Forwarder:
                 await slots.acquire()
                 acquired.callback(slots.release)
             encoded = operations.KV_WRITE.encode_request(write)
-            code, response = await self._upward.ask(
-                operations.KV_WRITE.name, encoded, acquired.pop_all().close
-            )
+            code, response = await self._upward.ask(operations.KV_WRITE.name, encoded, acquired.pop_all().close)
         if code and write.rest:
             raise refusals.etcd_error(_CODE.UNAVAILABLE, _REST_LOST)
         if code:
@@ -122,9 +120,7 @@ class Forwarder:
             call = channel.unary_unary(f"/{row.service}/{row.method}")
             try:
                 return bytes(
-                    await call(
-                        data, metadata=metadata, timeout=context.time_remaining() or requests.ASK_TIMEOUT_S
-                    )
+                    await call(data, metadata=metadata, timeout=context.time_remaining() or requests.ASK_TIMEOUT_S)
                 )
             except grpc.aio.AioRpcError as error:
                 details = error.details() or ""
@@ -174,9 +170,7 @@ async def execute_write(
     try:
         with anyio.move_on_after(write.within_s):
             return remainders.first_part(await _perform(served, write))
-        status, message = refusals.status_and_message(
-            errors.TimedOutError("the client's deadline has passed")
-        )
+        status, message = refusals.status_and_message(errors.TimedOutError("the client's deadline has passed"))
     except errors.TiercastError as error:
         status, message = refusals.status_and_message(error)
     return messages.Written(status=status.name, message=message)

@@ -137,9 +137,7 @@ class Call(http2_server.Exchange):
         else:
             request = await self._read()
             if request is None:
-                raise refusals.etcd_error(
-                    _CODE.INTERNAL, "tiercast: the gRPC call contains no request message"
-                )
+                raise refusals.etcd_error(_CODE.INTERNAL, "tiercast: the gRPC call contains no request message")
             data = await self.build(method.handle, _encode_message, request, method.only_reads)
             if method.authorize is not None and not self.connection.is_trusted:
                 self.connection.trust()
@@ -151,9 +149,7 @@ class Call(http2_server.Exchange):
     async def _read(self) -> Any:
         """Return the next request message, or None if the client has ended the stream between two messages."""
         received, authorize = self.stream.received, self._method.authorize
-        if len(received) < _PREFIX.size and not await self.receive(
-            _PREFIX.size, authorize, may_idle=self.is_stream
-        ):
+        if len(received) < _PREFIX.size and not await self.receive(_PREFIX.size, authorize, may_idle=self.is_stream):
             if received:
                 raise _truncation_error()
             return None
@@ -171,9 +167,7 @@ class Call(http2_server.Exchange):
         try:
             return self._method.parse(data)
         except protobuf.DecodeError:
-            raise refusals.etcd_error(
-                _CODE.INTERNAL, "tiercast: the request is not a valid protobuf message"
-            ) from None
+            raise refusals.etcd_error(_CODE.INTERNAL, "tiercast: the request is not a valid protobuf message") from None
 
     async def _inflate(self, data: bytes) -> bytes:
         """Decompress a request message. A message that turns out to be large needs an authorized caller."""

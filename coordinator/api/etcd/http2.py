@@ -200,9 +200,7 @@ class Connection:
         return False. Most responses are small, and this method costs a fraction of the separate calls.
         """
         size, number = len(data), stream.number
-        is_small = len(self.output) < BURST_BYTES and size <= min(
-            FRAME_BYTES, self._send_window, stream.send_window
-        )
+        is_small = len(self.output) < BURST_BYTES and size <= min(FRAME_BYTES, self._send_window, stream.send_window)
         if not (is_small and stream.ended) or self._header_prefix:
             return False
         self._send_window -= size
@@ -220,9 +218,7 @@ class Connection:
         """Send response data. Data that cannot be sent immediately waits in `stream.unsent`."""
         if stream.unsent:
             stream.unsent = memoryview(bytes(stream.unsent) + data)
-        elif len(self.output) < BURST_BYTES and len(data) <= min(
-            FRAME_BYTES, self._send_window, stream.send_window
-        ):
+        elif len(self.output) < BURST_BYTES and len(data) <= min(FRAME_BYTES, self._send_window, stream.send_window):
             self._send_data_frame(stream, data)
         elif data:
             stream.unsent = memoryview(data)

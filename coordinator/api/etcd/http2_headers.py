@@ -12,9 +12,7 @@ HEADER_BYTES: Final = 16 * 1024  # all headers of one request
 CACHED_HEADERS: Final = 16
 _REQUIRED: Final = (b":method", b":scheme", b":path")
 _PSEUDO: Final = frozenset({*_REQUIRED, b":authority"})
-_OF_HTTP1: Final = frozenset(
-    {b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"}
-)
+_OF_HTTP1: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 _RESTRICTED: Final = frozenset({b"te", b"content-length"})
 _NAMES: Final = re.compile(rb"[!-9;-@\[-~]*")  # visible characters, except for the colon and capital letters
 _FORBIDDEN: Final = re.compile(rb"[\0\r\n]")

@@ -29,14 +29,10 @@ from coordinator.support import connection_errors, tcp
 
 CLOSE_S: Final = 0.2  # for the client to read the last responses
 CHECK_S: Final = 2.0  # between two checks for progress
-FEW_CALLS: Final = (
-    16  # for a connection without credentials, and for any connection when the port is nearly full
-)
+FEW_CALLS: Final = 16  # for a connection without credentials, and for any connection when the port is nearly full
 SCANS: Final = 16  # reads of key ranges that a port builds at the same time; one connection gets half of them
 BURSTS: Final = 32  # writes to one connection before the other connections get their turn
-BACKLOG_BYTES: Final = (
-    128 * 1024
-)  # of headers and control frames; above this, the client's requests are not read
+BACKLOG_BYTES: Final = 128 * 1024  # of headers and control frames; above this, the client's requests are not read
 
 Authorize = Callable[[Any], Awaitable[None]]
 """A function that takes a call, and raises an error unless the caller may make it."""
@@ -460,9 +456,7 @@ class Exchange(responders.Responder):
         """Measure the progress of a response. A stream that only waits for its turn advances with its connection."""
         if not self.stream.unsent:
             return None
-        position = (
-            self.connection.http2.sent_bytes if self.stream.send_window > 0 else -len(self.stream.unsent)
-        )
+        position = self.connection.http2.sent_bytes if self.stream.send_window > 0 else -len(self.stream.unsent)
         return position // budgets.SMALL_BYTES
 
     @property
@@ -471,8 +465,7 @@ class Exchange(responders.Responder):
 
     def _slow_reader_timeout_s(self) -> float:
         is_blocking_others = (
-            self.response_claim.size_bytes > budgets.FREE_BYTES
-            and self.connection.server.responses.is_contended
+            self.response_claim.size_bytes > budgets.FREE_BYTES and self.connection.server.responses.is_contended
         )
         return min(limits.KV_ETCD_CONTENDED_S, self._stall_s) if is_blocking_others else self._stall_s
 

@@ -135,9 +135,7 @@ class _Http1Call(responders.Responder):
             self.response, self.has_responded = web.StreamResponse(status=status, headers=headers), True
             self.response.content_length = None if is_chunked else len(data)
             await self.response.prepare(self._request)
-        for start in range(
-            0, len(data), bodies.CHUNK_BYTES
-        ):  # TLS would take one large write without waiting
+        for start in range(0, len(data), bodies.CHUNK_BYTES):  # TLS would take one large write without waiting
             await self.response.write(data[start : start + bodies.CHUNK_BYTES])
         self.response_claim.release()
 
@@ -185,9 +183,7 @@ class Http2Call(http2_server.Exchange):
 
     def reject(self, error: errors.TiercastError) -> None:
         is_busy = isinstance(error, errors.BusyError)
-        self.finish(
-            _headers((web.HTTPTooManyRequests if is_busy else web.HTTPServiceUnavailable).status_code, JSON)
-        )
+        self.finish(_headers((web.HTTPTooManyRequests if is_busy else web.HTTPServiceUnavailable).status_code, JSON))
 
     async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
         announced = int(self.header("content-length") or 0)
@@ -211,6 +207,4 @@ class Http2Call(http2_server.Exchange):
 
 @functools.lru_cache(maxsize=64)
 def _headers(status: int, content_type: str) -> bytes:
-    return http2_headers.encode_headers(
-        (":status", str(status)), ("content-type", content_type), ("server", _SERVER)
-    )
+    return http2_headers.encode_headers((":status", str(status)), ("content-type", content_type), ("server", _SERVER))

@@ -155,14 +155,10 @@ class Gateway:
         if path in _METHODS and verb == "POST":
             await self._respond(_METHODS[path], call)
         elif path in _PAGES and verb in {"GET", "HEAD"}:
-            await call.respond(
-                http.HTTPStatus.OK, *await _PAGES[path](self._served, _GrpcContextAdapter(call))
-            )
+            await call.respond(http.HTTPStatus.OK, *await _PAGES[path](self._served, _GrpcContextAdapter(call)))
         else:
             is_known = path in _METHODS or path in _PAGES
-            raise _no_route_error(
-                call, http.HTTPStatus.METHOD_NOT_ALLOWED if is_known else http.HTTPStatus.NOT_FOUND
-            )
+            raise _no_route_error(call, http.HTTPStatus.METHOD_NOT_ALLOWED if is_known else http.HTTPStatus.NOT_FOUND)
 
     async def _respond(self, method: str, call: http_calls.Call) -> None:
         """Handle a JSON request by calling the handler of the gRPC method `method`, such as `KV/Range`."""
@@ -228,7 +224,5 @@ async def _send_error(call: http_calls.Call, refused: _RefusedError) -> None:
         }
         body = msgspec.json.encode({"error": error}) + b"\n"
     else:
-        body = msgspec.json.encode(
-            {"error": refused.message, "message": refused.message, "code": refused.code}
-        )
+        body = msgspec.json.encode({"error": refused.message, "message": refused.message, "code": refused.code})
     await call.respond(refused.http, JSON, body)

@@ -46,12 +46,7 @@ async def put(call: service.Call) -> Any:
     general transaction code, which is slower.
     """
     request = call.request
-    if (
-        request.prev_kv
-        or request.ignore_value
-        or request.ignore_lease
-        or len(request.value) > PLAIN_PUT_BYTES
-    ):
+    if request.prev_kv or request.ignore_value or request.ignore_lease or len(request.value) > PLAIN_PUT_BYTES:
         return await transactions.execute_single(call, rpc_pb2.RequestOp(request_put=request))
     key = spans.from_request_range(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)

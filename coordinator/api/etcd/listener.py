@@ -57,11 +57,13 @@ ROWS: Final[tuple[service.MethodSpec, ...]] = (
         _LEASE, "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse, _V.KV_LEASES,
         leases.time_to_live,
     ),
-    _Row(_LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse, _V.KV_LEASES, leases.list_leases),
+    _Row(_LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse, _V.KV_LEASES,
+    leases.list_leases),
     _Row(_WATCH, "Watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse, _V.KV_WATCH, stream=watches.watch),
     _Row(_MAINTENANCE, "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, _V.KV_USAGE, about.status),
     _Row(_MAINTENANCE, "Alarm", rpc_pb2.AlarmRequest, rpc_pb2.AlarmResponse, _V.KV_USAGE, about.alarm),
-    _Row(_MAINTENANCE, "Defragment", rpc_pb2.DefragmentRequest, rpc_pb2.DefragmentResponse, _V.KV_USAGE, about.defragment),
+    _Row(_MAINTENANCE, "Defragment", rpc_pb2.DefragmentRequest, rpc_pb2.DefragmentResponse, _V.KV_USAGE,
+    about.defragment),
     _Row(_CLUSTER, "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, None, about.member_list),
     _Row(_AUTH, "Authenticate", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse, None, about.authenticate),
 )  # fmt: skip
@@ -86,9 +88,7 @@ class _HttpVersionSwitch:
         self._certificates = certificates
         self._last: dict[str, tuple[Tls, ssl.SSLContext]] = {}
 
-    async def serve_other(
-        self, connected: socket.socket, client_connection: connections.ClientConnection
-    ) -> bool:
+    async def serve_other(self, connected: socket.socket, client_connection: connections.ClientConnection) -> bool:
         size = client_hello.first_record_size(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
         if not size or b"h2" not in client_hello.alpn_protocols(await tcp.peek(connected, size)):
             return False
@@ -143,9 +143,7 @@ class Port:
             self._http = await http_server.serve(app, address, port, None, switch)
         except OSError as problem:
             reason = redaction.reason(problem)
-            raise errors.InUseError(
-                f"cannot listen at {address}:{port} for etcd's API: {reason}"
-            ) from problem
+            raise errors.InUseError(f"cannot listen at {address}:{port} for etcd's API: {reason}") from problem
         return int(self._http.addresses[0][1])
 
     def measure(self, scope: limit_usage.Scope = limit_usage.ETCD_PORT) -> Iterator[limit_usage.Usage]:

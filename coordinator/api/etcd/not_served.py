@@ -4,8 +4,13 @@ from collections.abc import Mapping
 from typing import Final
 
 _ALWAYS: Final = "authentication is always enabled; `tiercast whoami` shows the account of a token"
-_SCOPES: Final = "grant permissions as the scopes of a token, as in `tiercast admin token create NAME --scope kv:/kv/app/:rw`"
-_MEMBERS: Final = "add or remove mic roles in the document with `tiercast apply FILE`, because each mic role is a member; `tiercast store members --set` replaces all members"
+_SCOPES: Final = (
+    "grant permissions as the scopes of a token, as in `tiercast admin token create NAME --scope kv:/kv/app/:rw`"
+)
+_MEMBERS: Final = (
+    "add or remove mic roles in the document with `tiercast apply FILE`, because each mic role is a member; `tiercast "
+    "store members --set` replaces all members"
+)
 _CHECK: Final = "run `tiercast store check`, which reads every record and verifies its checksum"
 
 COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
@@ -19,7 +24,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
         "Hash": _CHECK,
         "HashKV": _CHECK,
         "Snapshot": "run `tiercast store snapshot --output FILE`, which saves the whole store",
-        "MoveLeader": "run `tiercast server stop` on the active coordinator's server, so that another coordinator takes over",
+        "MoveLeader": (
+            "run `tiercast server stop` on the active coordinator's server, so that another coordinator takes over"
+        ),
         "Downgrade": "see docs/compatibility.md for the releases that can open a store",
     },
     "etcdserverpb.Auth": {

@@ -32,9 +32,7 @@ from coordinator.support import endpoints
 
 _NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")
-_NO_LEASES = (
-    "tiercast: a site relay does not support leases, locks or elections; use the coordinator's etcd port"
-)
+_NO_LEASES = "tiercast: a site relay does not support leases, locks or elections; use the coordinator's etcd port"
 
 
 class RelayCallbacks(msgspec.Struct, frozen=True):
@@ -99,9 +97,7 @@ class Port:
         self._authorize(context)
         return self._reads.copy.current is not None
 
-    async def _call_authorized(
-        self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any
-    ) -> Any:
+    async def _call_authorized(self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any) -> Any:
         self._authorize(context)
         return await act(request, context)
 
@@ -111,9 +107,7 @@ class Port:
     async def _watch(self, requests: Any, context: Any) -> None:
         """Serve a stream of watches until the client disconnects or its rights change."""
         readable = self._authorize(context)
-        stream = replica_reads.WatchStream(
-            self._reads.limited_to(readable), context.write, context.reserve_response
-        )
+        stream = replica_reads.WatchStream(self._reads.limited_to(readable), context.write, context.reserve_response)
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(stream.serve, aiter(requests))
@@ -127,9 +121,7 @@ class Port:
     async def _status(self, _request: Any, _context: Any) -> Any:
         header, current = self._reads.header(), self._reads.copy.current
         size_bytes = 0 if current is None else snapshot.size_bytes(current.trees)
-        return rpc_pb2.StatusResponse(
-            header=header, version=about.VERSION, dbSize=size_bytes, leader=header.member_id
-        )
+        return rpc_pb2.StatusResponse(header=header, version=about.VERSION, dbSize=size_bytes, leader=header.member_id)
 
     async def _alarm(self, _request: Any, _context: Any) -> Any:
         """Return an empty list of alarms, because a site relay never has alarms. Newer versions of etcdctl request

@@ -64,9 +64,7 @@ class ReplicaReader:
         """
         current, (start, end) = self.copy.current, wanted.bounds
         if current is None:
-            raise refusals.etcd_error(
-                grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys"
-            )
+            raise refusals.etcd_error(grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys")
         if not wanted.common_prefix.startswith(self._readable):
             raise errors.NotAllowedError("the scopes of the token do not include these keys")
         if not any(prefix < end and start < commands.prefix_end(prefix) for prefix in current.trees):
@@ -104,9 +102,7 @@ class ReplicaReader:
         entries: dict[bytes, hash_tree.Entry | None] = {
             entry.key: entry for entry in self.copy.entries(self.copy.index_range(*wanted.bounds))
         }
-        entries.update(
-            change for change in snapshot.changes(current.trees, earlier.trees) if wanted.has(change[0])
-        )
+        entries.update(change for change in snapshot.changes(current.trees, earlier.trees) if wanted.has(change[0]))
         return [entry for key in sorted(entries) if (entry := entries[key]) is not None]
 
 
@@ -179,9 +175,7 @@ class WatchStream:
             current, number = self._reads.snapshot_for(wanted), self._assign_watch_id(request.watch_id)
         except errors.TiercastError as error:
             reason = refusals.cancel_reason(error)
-            await self._send(
-                None, watch_id=watches.WHOLE_STREAM, created=True, canceled=True, cancel_reason=reason
-            )
+            await self._send(None, watch_id=watches.WHOLE_STREAM, created=True, canceled=True, cancel_reason=reason)
             return
         start = request.start_revision if request.start_revision > 0 else current.revision + 1
         base = self._reads.history.at_or_before(start - 1)
@@ -231,9 +225,7 @@ class WatchStream:
         for part in parts:
             revision = new.revision if part is parts[-1] else part[-1].event.item.mod_revision
             await self._room(sum(change.size_bytes for change in part))
-            await self._send(
-                revision, watch_id=number, events=[watches.encode_event(change) for change in part]
-            )
+            await self._send(revision, watch_id=number, events=[watches.encode_event(change) for change in part])
 
 
 def _event_batches(

@@ -175,9 +175,7 @@ class Service:
         async def answer(requests_of: Any, context: Any) -> None:
             try:
                 ctx, caller = await self._run_authorized(row, context, _return_context_and_caller)
-                with (
-                    contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name)
-                ):
+                with contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name):
                     async with anyio.create_task_group() as tasks:
                         tasks.start_soon(self._keep_authorizing, row, context)
                         await act(ctx, caller, aiter(requests_of), context.write, context.reserve_response)
@@ -245,9 +243,7 @@ class Service:
 
 
 AGAIN_S = 5.0  # the longest time that a stream continues after its permission has ended
-SHARED_CHECK = (
-    0.2  # the part of that time for which one check counts for all streams with the same credentials
-)
+SHARED_CHECK = 0.2  # the part of that time for which one check counts for all streams with the same credentials
 
 
 def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:

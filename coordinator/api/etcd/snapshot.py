@@ -75,8 +75,8 @@ class Snapshot:
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
         """Return the conditions that protect a transaction's writes against concurrent changes. There is one
-        condition for each key that `read_tracked` has read. The condition fails if the key has changed since the snapshot.
-        Raises `EtcdError` if too many keys were read.
+        condition for each key that `read_tracked` has read. The condition fails if the key has changed since the
+        snapshot. Raises `EtcdError` if too many keys were read.
         """
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.etcd_error(

@@ -29,8 +29,8 @@ class TranslatedOperation(msgspec.Struct, frozen=True):
 
 
 async def from_operation(item: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
-    """Translate one operation of an etcd transaction into a `TranslatedOperation`, which holds the store commands and builds the
-    response.
+    """Translate one operation of an etcd transaction into a `TranslatedOperation`, which holds the store commands and
+    builds the response.
 
     `view` is a snapshot for operations that must read keys first, and may be None for other operations. Raises
     `EtcdError` if the operation is invalid.
@@ -63,9 +63,7 @@ async def _translate_put(request: Any, view: snapshot.Snapshot | None) -> Transl
         )
         return rpc_pb2.ResponseOp(response_put=response)
 
-    return TranslatedOperation(
-        (commands.read(wanted.start), command) if request.prev_kv else (command,), reply
-    )
+    return TranslatedOperation((commands.read(wanted.start), command) if request.prev_kv else (command,), reply)
 
 
 def _translate_delete(request: Any) -> TranslatedOperation:

@@ -76,7 +76,7 @@ async def execute(call: service.Call, request: Any) -> Any:
     return await _execute_on_snapshot(access, request)
 
 
-# --- executed by the store ---------------------------------------------------------------------------------------------
+# --- executed by the store --------------------------------------------------------------------------------------------
 
 
 async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
@@ -97,7 +97,7 @@ def _to_store_compare(item: Any) -> commands.Compare:
     return commands.Compare(key, target, forms.RELATIONS[item.result], getattr(item, field))
 
 
-# --- evaluated here ----------------------------------------------------------------------------------------------------
+# --- evaluated here ---------------------------------------------------------------------------------------------------
 
 
 async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
@@ -149,9 +149,7 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> SelectedBranc
     for entry in request.success if holds else request.failure:
         is_nested = entry.WhichOneof("request") == "request_txn"
         parts.append(
-            await (
-                _choose_branch(view, entry.request_txn) if is_nested else steps.from_operation(entry, view)
-            )
+            await (_choose_branch(view, entry.request_txn) if is_nested else steps.from_operation(entry, view))
         )
     return SelectedBranch(holds, tuple(parts))
 
@@ -171,9 +169,7 @@ async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
     """
     operations = (*request.success, *request.failure)
     lease_ids = {
-        operation.request_put.lease
-        for operation in operations
-        if operation.WhichOneof("request") == "request_put"
+        operation.request_put.lease for operation in operations if operation.WhichOneof("request") == "request_put"
     }
     return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in lease_ids - {0}])
 

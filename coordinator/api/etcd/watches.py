@@ -26,9 +26,7 @@ from coordinator.store import port
 WHOLE_STREAM: Final = -1  # the id in answers about the whole stream
 PART_BYTES: Final = 2 * 1024 * 1024  # with one more transaction of at most 1.5 MiB it is still below 4 MiB
 WATCH_IDS: Final = 2**31  # far below the maximum of the field
-PROGRESS_S: Final = (
-    60.0  # between two progress notices to a watch that requests them; etcd sends them every 10 minutes
-)
+PROGRESS_S: Final = 60.0  # between two progress notices to a watch that requests them; etcd sends them every 10 minutes
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -133,7 +131,7 @@ class _Watches:
                     await self._send_locked(item.covered_revision, watch_id=item.number)
                 item.noticed = False
 
-    # --- messages -----------------------------------------------------------------------------------------------------------
+    # --- messages -----------------------------------------------------------------------------------------------------
 
     async def _current_revision(self) -> int:
         """Return the store's current revision."""
@@ -195,9 +193,7 @@ class _Watches:
         self._tasks.start_soon(self._follow, new_watch)
 
     def _watch_store(self, span: spans.Span, start: int) -> port.Watch:
-        return self._ctx.store.watch(
-            span.common_prefix, start, exact=not span.end and span.common_prefix == span.start
-        )
+        return self._ctx.store.watch(span.common_prefix, start, exact=not span.end and span.common_prefix == span.start)
 
     def _release(self) -> None:
         if self._counted:
@@ -364,9 +360,7 @@ def split_events(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
     """
     begin = size = 0
     for count, item in enumerate(items):
-        starts_revision = (
-            count > begin and item.event.item.mod_revision != items[count - 1].event.item.mod_revision
-        )
+        starts_revision = count > begin and item.event.item.mod_revision != items[count - 1].event.item.mod_revision
         if starts_revision and size + item.size_bytes > PART_BYTES:
             yield items[begin:count]
             begin, size = count, 0

@@ -109,9 +109,7 @@ class ResponseCache:
             return
         caller = _token_hash(token)
         unauthenticated = code == errors.UnauthenticatedError.code
-        for key in [
-            item for item in self._callers if item[0] == caller and (unauthenticated or item[1] == verb)
-        ]:
+        for key in [item for item in self._callers if item[0] == caller and (unauthenticated or item[1] == verb)]:
             del self._callers[key]
 
     def _drop(self, key: bytes) -> None:

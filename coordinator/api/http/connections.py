@@ -301,9 +301,7 @@ class _Acceptor:
         self._tasks[task] = client
         task.add_done_callback(functools.partial(self._on_closed, connected, client))
 
-    def _on_closed(
-        self, connected: socket.socket, client: ClientConnection, task: asyncio.Task[None]
-    ) -> None:
+    def _on_closed(self, connected: socket.socket, client: ClientConnection, task: asyncio.Task[None]) -> None:
         connected.close()
         self._clients.leave(client)
         del self._tasks[task]

@@ -115,9 +115,7 @@ class EventStreamHub:
         """
         self._gauge = meters.gauge("http_event_viewers", "Clients connected to the event stream")
 
-    async def serve(
-        self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]
-    ) -> web.StreamResponse:
+    async def serve(self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]) -> web.StreamResponse:
         """Stream events to one client until it disconnects. Raises `BusyError` if there are too many clients, and
         `TiercastError` if the first request to the coordinator for this client fails.
         """
@@ -213,9 +211,7 @@ class _Feed:
 
     async def _request(self, ask: Ask) -> None:
         try:
-            wait_s = (
-                0.0 if self._away else KEEP_ALIVE_S
-            )  # answer at once, so that clients learn of MIC's return
+            wait_s = 0.0 if self._away else KEEP_ALIVE_S  # answer at once, so that clients learn of MIC's return
             view = await ask(views.Events(after=self._ring.last, wait_s=wait_s))
         except errors.TiercastError as problem:
             if problem.code not in errors.TEMPORARY:
@@ -300,9 +296,7 @@ class _StreamClient:
             kind = "reset" if view.reset else "state"
             await self._write(encode_event(kind, view.last, msgspec.json.encode(view.state)))
             return
-        data = b"".join(
-            encode_event(event.kind, event.id, msgspec.json.encode(event)) for event in view.events
-        )
+        data = b"".join(encode_event(event.kind, event.id, msgspec.json.encode(event)) for event in view.events)
         await self._write(data or _ALIVE)
 
     async def _write(self, data: bytes) -> None:

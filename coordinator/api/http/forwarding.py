@@ -111,9 +111,7 @@ class Forwarder:
         self.on_ending: Callable[[], None] = _noop
         """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
-    async def ask(
-        self, route: routes.Route, metadata: RequestMetadata, request: msgspec.Struct | None
-    ) -> Answer:
+    async def ask(self, route: routes.Route, metadata: RequestMetadata, request: msgspec.Struct | None) -> Answer:
         """Forward a request to the coordinator, and return the response.
 
         If the client's wait time exceeds the limit for a single long poll, the request is repeated until the state
@@ -147,9 +145,9 @@ class Forwarder:
         return f"its watches and other long polls are close to their limit of {self.capacity}"
 
     def _check_room(self, route: routes.Route, token: str) -> None:
-        """Raise an error unless the token may start another long poll. The more long polls a token has, the more room it
-        must leave for others. A watch gets an error that clients do not retry, because its events would be late.
-        The exception is a limit that will rise, once the web role has connected or the coordinator has been upgraded.
+        """Raise an error unless the token may start another long poll. The more long polls a token has, the more room
+        it must leave for others. A watch gets an error that clients do not retry, because its events would be late. The
+        exception is a limit that will rise, once the web role has connected or the coordinator has been upgraded.
         """
         free, own = self.capacity - self.waiting, self._by_token[token]
         if free > 0 and (own < SHARE * free or self.capacity <= limits.ASKS_WAITING):
@@ -157,7 +155,8 @@ class Forwarder:
         is_final = route.verb is base.Verb.KV_WATCH and self._upstream.may_wait > limits.ASKS_WAITING
         kind = errors.NoSpaceError if is_final else errors.BusyError
         raise kind(
-            f"too many long-polling requests at this web role: {self.waiting}, of which {own} have this token (limit {self.capacity})",
+            f"too many long-polling requests at this web role: {self.waiting}, of which {own} have this token (limit "
+            f"{self.capacity})",
             hint="send the request without waiting, or use another web role",
         )
 
@@ -219,9 +218,7 @@ class Forwarder:
         self, verb: base.Verb, metadata: RequestMetadata, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)
-        call = base.Call(
-            metadata.token, metadata.source, metadata.request_id, body, metadata.trace, metadata.mode
-        )
+        call = base.Call(metadata.token, metadata.source, metadata.request_id, body, metadata.trace, metadata.mode)
         try:
             with anyio.fail_after(UPSTREAM_S):
                 code, data = await self._upstream.ask(verb, msgspec.msgpack.encode(call))
@@ -232,9 +229,7 @@ class Forwarder:
                 "the certificate of this web role has expired and is being renewed", hint="try again shortly"
             )
         logged_out = verb is base.Verb.LOGOUT and not code
-        self._kept.invalidate_caller(
-            metadata.token, verb, errors.UnauthenticatedError.code if logged_out else code
-        )
+        self._kept.invalidate_caller(metadata.token, verb, errors.UnauthenticatedError.code if logged_out else code)
         if verb in ENDING and not code:
             self.on_ending()
         return code, data

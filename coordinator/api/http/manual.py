@@ -23,9 +23,7 @@ class Manual:
     """The files of the manual, listed once at start-up."""
 
     def __init__(self, folder: pathlib.Path) -> None:
-        self._files = {
-            path.relative_to(folder).as_posix(): path for path in folder.rglob("*") if path.is_file()
-        }
+        self._files = {path.relative_to(folder).as_posix(): path for path in folder.rglob("*") if path.is_file()}
 
     async def respond(self, request: web.Request) -> web.StreamResponse:
         """Serve one file. Raises `NotFoundError` if there is no such file."""

@@ -23,7 +23,8 @@ TABLES = "tables.js"
 """The generated module through which the web UI gets the tables that it shares with the Python code."""
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; manifest-src 'self'; "
-    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; "
+    "trusted-types 'none'"
 )
 """The content security policy of the web UI. It allows only scripts and styles from this server, and prevents
 strings from being inserted as HTML.

@@ -43,9 +43,7 @@ class MetricsEndpoint:
             given = parameters.validated_query(query, _ROUTE.query)
             selectors.merge_repeated(query, "")
             if "machines" in given and given != {"machines": "true"}:
-                raise errors.UsageError(
-                    "the parameter machines must be true, and cannot be combined with server"
-                )
+                raise errors.UsageError("the parameter machines must be true, and cannot be combined with server")
             wanted = views.Metrics(server=given.get("server", ""), machines="machines" in given)
             return _metrics_response(metrics.text(await self._fetch_metrics(metadata, wanted)))
         if not token:
@@ -89,7 +87,9 @@ class MetricsEndpoint:
 
     @staticmethod
     def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
-        """Decode the coordinator's response as the type `kind`. Raises `CoordinatorError` if the response is an error."""
+        """Decode the coordinator's response as the type `kind`. Raises `CoordinatorError` if the response
+        is an error.
+        """
         if answer.code:
             raise forwarding.CoordinatorError(problems.from_response(answer.code, answer.data))
         return msgspec.json.decode(answer.data, type=kind)

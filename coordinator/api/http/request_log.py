@@ -30,9 +30,7 @@ class AiohttpLogger(logging.Logger):
         if isinstance(exc_info, http_exceptions.HttpProcessingError):
             _LOG.info("malformed HTTP request", source=args[0] if args else "")
         else:
-            _LOG.error(
-                "unexpected error in the HTTP server", at=str(msg)[:60], problem=type(exc_info).__name__
-            )
+            _LOG.error("unexpected error in the HTTP server", at=str(msg)[:60], problem=type(exc_info).__name__)
             if isinstance(exc_info, Exception) and not isinstance(exc_info, _CAUSED_BY_CLIENTS):
                 connection_errors.count(self._listener, exc_info)
 
@@ -47,12 +45,8 @@ class RequestRecorder:
 
     def __init__(self, meters: metrics.Metrics) -> None:
         self.meters = meters
-        requests = meters.counter(
-            "http_requests_total", "HTTP requests answered", ("method", "path", "status")
-        )
-        seconds = meters.histogram(
-            "http_request_seconds", "Time taken to respond", ("path",), buckets=_SECONDS
-        )
+        requests = meters.counter("http_requests_total", "HTTP requests answered", ("method", "path", "status"))
+        seconds = meters.histogram("http_request_seconds", "Time taken to respond", ("path",), buckets=_SECONDS)
         self._requests, self._seconds = functools.cache(requests.labels), functools.cache(seconds.labels)
 
     def record_response(

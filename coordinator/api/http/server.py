@@ -117,9 +117,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     metrics_page = prometheus.MetricsEndpoint(forwarder, meters)
     app.router.add_get("/metrics", functools.partial(_with_request_id, metrics_page.respond))
     app.router.add_get("/metrics/servers", functools.partial(_with_request_id, metrics_page.targets))
-    app.router.add_get(
-        "/api/openapi.json", functools.partial(_serve_openapi, msgspec.json.encode(openapi.document()))
-    )
+    app.router.add_get("/api/openapi.json", functools.partial(_serve_openapi, msgspec.json.encode(openapi.document())))
     return app
 
 
@@ -167,9 +165,7 @@ class ExtraListener:
         await self._site.stop()
 
 
-async def add_listener(
-    runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None
-) -> ExtraListener:
+async def add_listener(runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None) -> ExtraListener:
     """Make a running HTTP server listen on an additional address, until the runner stops or the returned object is
     closed. Raises `OSError` on failure.
     """
@@ -207,9 +203,7 @@ class _Handlers:
         response = await self._call_handler(request, handler)
         if not response.prepared:
             response.headers[REQUEST_ID] = request[_ID]
-        self._observed.record_response(
-            request, request[_ID], response, self._upward.clock.monotonic() - started
-        )
+        self._observed.record_response(request, request[_ID], response, self._upward.clock.monotonic() - started)
         return response
 
     async def _call_handler(self, request: web.Request, respond: _Respond) -> web.StreamResponse:
@@ -223,17 +217,17 @@ class _Handlers:
         except Exception as error:  # noqa: BLE001 the last line before the outside: never a stack trace to a client
             connection_errors.count(connection_errors.Listener.HTTP, error)
             self._observed.record_exception(request, request[_ID])
-            return _problem(base.Problem("internal", "an unexpected error occurred", "look up the request id in the log"),
-                            request[_ID])  # fmt: skip
+            return _problem(
+                base.Problem("internal", "an unexpected error occurred", "look up the request id in the log"),
+                request[_ID],
+            )
 
     async def respond(self, route: routes.Route, request: web.Request) -> web.StreamResponse:
         """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
         mode = compatibility.parse_mode(request.headers.get(compatibility.HEADER, ""))
-        metadata = forwarding.RequestMetadata(
-            session.token(request), request.remote or "", request[_ID], trace, mode
-        )
+        metadata = forwarding.RequestMetadata(session.token(request), request.remote or "", request[_ID], trace, mode)
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)
@@ -251,9 +245,7 @@ class _Handlers:
             return _problem(_refine_problem(problem, request, route), request[_ID])
         meaning = responses_headers.response_head(route, answer.data)
         headers = {**meaning.headers, **({answer_cache.AS_OF: answer.as_of} if answer.as_of else {})}
-        return web.Response(
-            body=answer.data, status=meaning.status, headers=headers, content_type=parameters.JSON
-        )
+        return web.Response(body=answer.data, status=meaning.status, headers=headers, content_type=parameters.JSON)
 
     async def _forward(
         self,
@@ -300,9 +292,7 @@ def _idempotency_key(request: web.Request) -> str:
     """Return the client's idempotency key, which lets the coordinator detect a retry."""
     key = request.headers.get(IDEMPOTENCY_KEY, "")
     if key and not _KEY.fullmatch(key):
-        raise errors.UsageError(
-            "the Idempotency-Key header is invalid", hint="use 1 to 128 visible ASCII characters"
-        )
+        raise errors.UsageError("the Idempotency-Key header is invalid", hint="use 1 to 128 visible ASCII characters")
     return key
 
 

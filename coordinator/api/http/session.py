@@ -124,14 +124,10 @@ class Sessions:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
         arguments, cipher = await _parse_login_body(request), _cipher(request)
         if arguments.code:
-            return _session_response(
-                self._encrypt_cookie(cipher, _LENT + self._redeem_link(arguments.code)), 0.0
-            )
+            return _session_response(self._encrypt_cookie(cipher, _LENT + self._redeem_link(arguments.code)), 0.0)
         verb = base.Verb.LOGIN if arguments.sso is None else base.Verb.SSO_FINISH
         password = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
-        issued = await self._forward(
-            verb, request, ("", request_id), arguments.sso or password, people.Issued
-        )
+        issued = await self._forward(verb, request, ("", request_id), arguments.sso or password, people.Issued)
         left_s = issued.expires - self._upward.clock.wall()
         return _session_response(self._encrypt_cookie(cipher, _OWN + issued.token), left_s)
 
@@ -157,9 +153,7 @@ class Sessions:
     async def get_session(self, request: web.Request, request_id: str) -> web.Response:
         """Return the current session and its account. Raises `TiercastError` if there is no valid session."""
         cookie_token = _cookie_token(request)
-        account = await self._forward(
-            base.Verb.WHOAMI, request, (cookie_token, request_id), kv.Nothing(), base.Who
-        )
+        account = await self._forward(base.Verb.WHOAMI, request, (cookie_token, request_id), kv.Nothing(), base.Who)
         return _json_response(sessions.Session(account, _csrf_token(cookie_token)))
 
     async def logout(self, request: web.Request, request_id: str) -> web.Response:
@@ -172,9 +166,7 @@ class Sessions:
         caller_token = token(request)
         if _cookie_content(request).startswith(_OWN):
             try:
-                await self._forward(
-                    base.Verb.LOGOUT, request, (caller_token, request_id), people.Logout(), people.Done
-                )
+                await self._forward(base.Verb.LOGOUT, request, (caller_token, request_id), people.Logout(), people.Done)
             except errors.TiercastError as problem:
                 if problem.code not in _FORGOTTEN:
                     raise
@@ -227,7 +219,5 @@ def _session_response(value: str, left_s: float) -> web.Response:
     """
     response = web.Response(status=204)
     max_age = int(left_s) if left_s > 0 else None
-    response.set_cookie(
-        COOKIE, value, max_age=max_age, path="/", secure=True, httponly=True, samesite="Strict"
-    )
+    response.set_cookie(COOKIE, value, max_age=max_age, path="/", secure=True, httponly=True, samesite="Strict")
     return response

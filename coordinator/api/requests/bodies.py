@@ -15,9 +15,7 @@ from coordinator import errors, limits
 from coordinator.api.requests import parameters
 from coordinator.apitypes import routes
 
-IN_FLIGHT_BYTES = (
-    4 * limits.HTTP_BODY_BYTES
-)  # a few administrators at once; the same is held once more as a request
+IN_FLIGHT_BYTES = 4 * limits.HTTP_BODY_BYTES  # a few administrators at once; the same is held once more as a request
 SMALL_BYTES = 64 * 1024  # for unauthenticated callers; the rest of the memory is for authenticated ones
 READ_S = 60.0  # the largest document over 5 Mbit/s
 CHUNK_BYTES = 256 * 1024
@@ -69,8 +67,8 @@ def declared_size(request: web.Request, body: routes.Body) -> int:
 
 
 async def read(request: web.Request, body: routes.Body) -> bytes:
-    """Read the whole request body. Raises `TooLargeError` if it exceeds the limit, and `BodyTimeoutError` if it does not
-    arrive in time.
+    """Read the whole request body. Raises `TooLargeError` if it exceeds the limit, and `BodyTimeoutError` if it does
+    not arrive in time.
     """
     parts: list[bytes] = []
     size = 0
@@ -101,6 +99,4 @@ def _too_large(size_bytes: int, limit_bytes: int) -> errors.TooLargeError:
         return errors.TooLargeError(
             f"this endpoint does not accept a request body, but the request has {size_bytes} bytes"
         )
-    return errors.TooLargeError(
-        f"the request body is too large: at least {size_bytes} bytes (limit {limit_bytes})"
-    )
+    return errors.TooLargeError(f"the request body is too large: at least {size_bytes} bytes (limit {limit_bytes})")

@@ -51,9 +51,7 @@ def _build_generic_request(route: routes.Route, parts: parameters.RequestParts) 
         result |= {"files": (file,)} if takes_files else {"source": base.Source(files=(file,))}
         result |= _fields_from_query(route, parts)
     else:
-        body = parameters.decode_body(
-            parts, route.body_type or route.request, may_be_empty=_accepts_empty_body(route)
-        )
+        body = parameters.decode_body(parts, route.body_type or route.request, may_be_empty=_accepts_empty_body(route))
         if route.body_type is None:
             return msgspec.structs.replace(body, **result)
         result |= msgspec.structs.asdict(body)
@@ -104,11 +102,7 @@ def _fields_from_query(route: routes.Route, parts: parameters.RequestParts) -> d
     request, such as the file name of a document, are skipped.
     """
     fields = _fields(route.request)
-    known = {
-        key: fields[_field_name_for(route, key)]
-        for key in parts.query
-        if _field_name_for(route, key) in fields
-    }
+    known = {key: fields[_field_name_for(route, key)] for key in parts.query if _field_name_for(route, key) in fields}
     result = {field.name: _parse_query_value(parts, key, field.type) for key, field in known.items()}
     if route.page:
         result |= {"limit": max(1, min(result.get("limit", fields["limit"].default), route.page))}
@@ -145,16 +139,14 @@ _READ: dict[Any, Callable[[parameters.RequestParts, str], Any]] = {
 }
 
 
-# --- special cases ------------------------------------------------------------------------------------------------------
+# --- special cases ----------------------------------------------------------------------------------------------------
 
 
 def _build_rollout_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     """Build the coordinator request that asks for the state of a rollout. The request also asks for the server
     counts of each site, unless the query contains `by_site=false`.
     """
-    return _build_generic_request(
-        route, msgspec.structs.replace(parts, query={"by_site": "true", **parts.query})
-    )
+    return _build_generic_request(route, msgspec.structs.replace(parts, query={"by_site": "true", **parts.query}))
 
 
 def _events(_route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
@@ -185,7 +177,7 @@ _SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.RequestP
 }
 
 
-# --- shared by several requests -----------------------------------------------------------------------------------------
+# --- shared by several requests ---------------------------------------------------------------------------------------
 
 
 def _require_one_source(source: base.Source) -> None:

@@ -146,8 +146,7 @@ def choice(parts: RequestParts, key: str, known: tuple[str, ...]) -> str:
     text = parts.query[key]
     if text not in known:
         raise errors.UsageError(
-            f"the query parameter {key} must be {' or '.join(filter(None, known))} if it is given, "
-            f"not {text[:40]!r}"
+            f"the query parameter {key} must be {' or '.join(filter(None, known))} if it is given, not {text[:40]!r}"
         )
     return text
 
@@ -192,6 +191,4 @@ def validated_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> d
 
 
 def _accepted_parameters_hint(known: tuple[str, ...]) -> str:
-    return (
-        f"this endpoint accepts: {', '.join(known)}" if known else "this endpoint accepts no query parameters"
-    )
+    return f"this endpoint accepts: {', '.join(known)}" if known else "this endpoint accepts no query parameters"

@@ -30,7 +30,9 @@ IN_BODY: Mapping[type[msgspec.Struct], str] = {
 
 
 def merge_repeated(query: Mapping[str, list[str]], user_agent: str) -> dict[str, list[str]]:
-    """Return the query with the values of each repeated selector combined. Raises `UsageError` for an empty selector."""
+    """Return the query with the values of each repeated selector combined. Raises `UsageError` for an empty
+    selector.
+    """
     result = dict(query)
     for key, values in query.items():
         if user_agent == OWN_CLIENT and values == [""]:

@@ -56,9 +56,7 @@ def from_response(code: str, data: bytes) -> base.Problem:
     except (msgspec.DecodeError, UnicodeDecodeError):
         return base.Problem(
             code,
-            *_EXPLANATIONS.get(
-                code, (f"the coordinator returned the error code {code!r} without details", "")
-            ),
+            *_EXPLANATIONS.get(code, (f"the coordinator returned the error code {code!r} without details", "")),
         )
 
 
@@ -73,9 +71,7 @@ def _explain_unsupported(problem: base.Problem) -> base.Problem:
         return problem
     if cause.code is unsupported.Code.OPERATION:
         detail = "the coordinator runs an older version that does not support this operation"
-        return msgspec.structs.replace(
-            problem, detail=detail, hint="upgrade the servers that run the mic role"
-        )
+        return msgspec.structs.replace(problem, detail=detail, hint="upgrade the servers that run the mic role")
     if cause.code is unsupported.Code.FIELD and not problem.hint:
         hint = "the coordinator runs an older version: omit that option, or upgrade the servers that run the mic role"
         return msgspec.structs.replace(problem, hint=hint)

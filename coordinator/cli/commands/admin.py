@@ -25,8 +25,14 @@ _DOMAIN = options.selector_option(
     metavar="NAME",
     help="Act on the accounts of this domain [default: your account's domain].",
 )
-_SITE = click.option("--site", "sites", multiple=True, callback=options.split_entries, metavar="SITE",
-                     help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
+_SITE = click.option(
+    "--site",
+    "sites",
+    multiple=True,
+    callback=options.split_entries,
+    metavar="SITE",
+    help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.",
+)
 _LABEL = click.option("--label", "labels", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
                       help="Limit the account to the sites with this label. Can be repeated.")  # fmt: skip
 _RESULT_FORMS = ("table", "json", "yaml")
@@ -78,13 +84,9 @@ def add(  # noqa: PLR0913 one parameter per option
     """Add a user account or a service account."""
     console = session.current()
     client = console.client()
-    password = (
-        "" if no_password else password_prompt.read_new_password(console, from_stdin=from_stdin, whose=name)
-    )
+    password = "" if no_password else password_prompt.read_new_password(console, from_stdin=from_stdin, whose=name)
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
-    ask = api_client.post(
-        PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16)
-    )
+    ask = api_client.post(PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16))
     return print_change_result(console, client.call(ask), form)
 
 
@@ -102,9 +104,7 @@ def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, peo
 def list_people(domain: str, form: str) -> int:
     """List the accounts that you are allowed to see."""
     console = session.current()
-    answer = console.client().call(
-        api_client.Ask(path=f"{PEOPLE}?{urllib.parse.urlencode({'domain': domain})}")
-    )
+    answer = console.client().call(api_client.Ask(path=f"{PEOPLE}?{urllib.parse.urlencode({'domain': domain})}"))
     result = answer.as_(people.PeopleView).people
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
@@ -117,7 +117,8 @@ def list_people(domain: str, form: str) -> int:
         console.say_coloured(printing.table(head, [_account_row(item, wide=wide) for item in result]))
     else:
         console.message(
-            "there are no accounts yet; run `tiercast login`, which creates the first account with the one-time secret from `server init`"
+            "there are no accounts yet; run `tiercast login`, which creates the first account with the one-time "
+            "secret from `server init`"
         )
     return exits.Exit.OK
 
@@ -199,9 +200,7 @@ def role(  # noqa: PLR0913 one parameter per option
 
 
 @admin.command()
-@click.argument(
-    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
-)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts)
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
@@ -252,9 +251,7 @@ def token() -> None:
         "tiercast admin token create postgres --scope kv:/kv//service/:rw --certificate /etc/patroni/tiercast",
     )
 )
-@click.argument(
-    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
-)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts)
 @_DOMAIN
 @click.option(
     "--ttl",
@@ -270,14 +267,26 @@ def token() -> None:
     help="Limit the token to this role [default: the account's role].",
 )
 @click.option(
-    "--scope", "scopes", multiple=True, metavar="SCOPE",
-    help="Limit the token to a scope such as cfg, cfg:r, kv:/kv/app/:rw, deploy:shop, people:operator or audit. Can be repeated.",
-)  # fmt: skip
+    "--scope",
+    "scopes",
+    multiple=True,
+    metavar="SCOPE",
+    help=(
+        "Limit the token to a scope such as cfg, cfg:r, kv:/kv/app/:rw, deploy:shop, people:operator "
+        "or audit. Can be repeated."
+    ),
+)
 @click.option("--note", default="", help="Store a note, which the `list` command shows.")
 @click.option(
-    "--certificate", "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False),
-    help="Also write a TLS client certificate and its private key to this directory, for use by etcd clients. The certificate has the same permissions as the token.",
-)  # fmt: skip
+    "--certificate",
+    "folder",
+    metavar="DIR",
+    type=click.Path(path_type=pathlib.Path, file_okay=False),
+    help=(
+        "Also write a TLS client certificate and its private key to this directory, for use by etcd clients. The "
+        "certificate has the same permissions as the token."
+    ),
+)
 @options.system
 @printing.output_option("table", "json", "yaml", "name")
 @yes_option.accepted
@@ -319,15 +328,14 @@ def create(  # noqa: PLR0913 one parameter per option
     if folder is not None:
         renew_command = f"tiercast admin token renew {shlex.quote(str(folder))}"
         console.message(
-            f"  The client certificate, its key and the CA are in {folder}. Before the token expires, run: {renew_command}"
+            f"  The client certificate, its key and the CA are in {folder}. Before the token expires, run: "
+            f"{renew_command}"
         )
     return exits.Exit.OK
 
 
 @token.command()
-@click.argument(
-    "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True)
-)
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True))
 @printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
 def renew(folder: pathlib.Path, form: str) -> int:
@@ -349,16 +357,12 @@ def renew(folder: pathlib.Path, form: str) -> int:
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)
-    console.message(
-        f"token {renewed.id} and its certificate are valid until {printing.format_time(renewed.expires)}"
-    )
+    console.message(f"token {renewed.id} and its certificate are valid until {printing.format_time(renewed.expires)}")
     return exits.Exit.OK
 
 
 @token.command("list")
-@click.argument(
-    "name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts
-)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.complete_accounts)
 @_DOMAIN
 @options.system
 @printing.output_option(*_FORMS)
@@ -393,9 +397,7 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
 
 
 def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
-    until = (
-        "never" if not token.expires else "expired" if token.expired else printing.format_time(token.expires)
-    )
+    until = "never" if not token.expires else "expired" if token.expired else printing.format_time(token.expires)
     created = (printing.format_time(token.made), token.by) if wide else ()
     return (
         token.id,
@@ -418,9 +420,7 @@ def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
     console = session.current()
-    identifier = (
-        tokens.public_id(token_id.strip()) or token_id
-    )  # if a whole token was given, only its id is sent
+    identifier = tokens.public_id(token_id.strip()) or token_id  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))
     return print_change_result(console, console.client().call(ask), form)

@@ -55,7 +55,10 @@ def artifact() -> None:
 @click.option(
     "--unpack",
     is_flag=True,
-    help="Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it. PATH can be a pipe, or `-` for standard input.",
+    help=(
+        "Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it. PATH can be "
+        "a pipe, or `-` for standard input."
+    ),
 )
 @options.system
 @printing.output_option("table", "json", "yaml")
@@ -87,16 +90,15 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
         console.message("note: the archive is stored as one file; use --unpack to store its contents")
     if private := next((entry for entry in source.entries if not entry.mode & stat.S_IROTH), None):
         console.message(
-            f"note: {manifest.quote_path(private.path)} has the mode {private.mode:04o}, so a program with its own `user` cannot read it"
+            f"note: {manifest.quote_path(private.path)} has the mode {private.mode:04o}, so a program with its own "
+            "`user` cannot read it"
         )
     line = f"{'unchanged' if stored.unchanged else 'stored'}: {artifact_text.headline(stored.artifact)}"
     console.say(printing.format_structured(form, answer.body) or line)
     return exits.Exit.OK
 
 
-def _read(
-    console: session.Session, path: pathlib.Path, scratch: pathlib.Path, *, unpack: bool
-) -> sources.Source:
+def _read(console: session.Session, path: pathlib.Path, scratch: pathlib.Path, *, unpack: bool) -> sources.Source:
     bar = artifact_transfer.Bar(console, "reading")
     if not unpack:
         return sources.read(path, bar)
@@ -151,18 +153,14 @@ def list_(form: str) -> int:
 def status(name: str, form: str) -> int:
     """Show which sites run an artifact or are waiting for it, and how far their downloads have progressed."""
     console = session.current()
-    answer = console.client().call(
-        api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")
-    )
+    answer = console.client().call(api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}"))
     view = answer.as_(artifacts.ArtifactStatus)
     if (structured := printing.format_structured(form, answer.body)) is not None:
         console.say(structured)
     else:
         console.say(artifact_text.headline(view.artifact))
         console.say_coloured(
-            artifact_text.sites(view.sites)
-            if view.sites
-            else ["no role runs this artifact or is waiting for it"]
+            artifact_text.sites(view.sites) if view.sites else ["no role runs this artifact or is waiting for it"]
         )
     _warn_if_unavailable(console, (view.artifact,))
     return exits.Exit.OK
@@ -186,9 +184,7 @@ def get(name: str, folder: pathlib.Path) -> int:
     client = console.client()
     try:
         if os.path.lexists(folder) and (not folder.is_dir() or any(folder.iterdir())):
-            raise errors.UsageError(
-                f"{folder} exists and is not an empty folder", hint="choose another folder"
-            )
+            raise errors.UsageError(f"{folder} exists and is not an empty folder", hint="choose another folder")
         folder.absolute().parent.mkdir(parents=True, exist_ok=True)
         summary = _download_and_unpack(console, client, name, folder)
     except OSError as error:

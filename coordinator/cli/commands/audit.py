@@ -43,7 +43,10 @@ _NOBODY = "(anonymous)"
 @options.selector_option("--verb", help="Show only the requests for this API operation, such as cfg.apply.")
 @options.selector_option(
     "--outcome",
-    help="Show only the requests with this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
+    help=(
+        "Show only the requests with this outcome: ok, refused (everything except ok), or an error "
+        "code such as not_allowed."
+    ),
 )
 @click.option(
     "-n",
@@ -135,10 +138,13 @@ def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
 
 def _deleted_entries_note(page: people.AuditPage) -> str:
     which = "some" if page.complete_from > page.first else "the"
-    return f"{which} audit log entries before number {max(page.first, page.complete_from)} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
+    return (
+        f"{which} audit log entries before number {max(page.first, page.complete_from)} have been deleted; to keep a "
+        "complete log, run `tiercast audit --export FILE` regularly"
+    )
 
 
-# --- export and follow --------------------------------------------------------------------------------------------------
+# --- export and follow ------------------------------------------------------------------------------------------------
 
 
 def _pages_oldest_first(client: api_client.Client, wanted: dict[str, str]) -> Iterator[people.AuditPage]:
@@ -153,9 +159,7 @@ def _pages_oldest_first(client: api_client.Client, wanted: dict[str, str]) -> It
         after = page.next
 
 
-def _export(
-    console: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path
-) -> int:
+def _export(console: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path) -> int:
     count, numbers = 0, list[int]()
     with _export_writer(console, output) as write:
         for page in _pages_oldest_first(client, wanted):
@@ -191,9 +195,7 @@ def _export_writer(console: session.Session, output: pathlib.Path) -> Iterator[C
         raise errors.UsageError(f"{output} cannot be written: {redaction.reason(problem)}") from problem
 
 
-def _follow(
-    console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int
-) -> int:
+def _follow(console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int) -> int:
     """Print the newest entries of the audit log, and then each new entry as it appears. If no coordinator responds,
     keep retrying.
     """
@@ -214,9 +216,7 @@ def _follow(
         after = page.next
 
 
-def _print_streamed(
-    console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool
-) -> None:
+def _print_streamed(console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
     """Print audit log entries for `--follow`. Each entry is one line in JSON output, and one document in YAML
     output. If `head` is set, a table starts with its header.
     """

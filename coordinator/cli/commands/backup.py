@@ -32,8 +32,15 @@ def backup() -> None:
 
 
 @backup.command(epilog=options.examples("tiercast backup create -o hq.tcb --passphrase-file ~/passphrase"))
-@click.option("-o", "--output", "path", required=True, type=click.Path(dir_okay=False, allow_dash=True),
-              metavar="FILE", help="Write the archive to this file, which must not exist yet (`-`: standard output).")  # fmt: skip
+@click.option(
+    "-o",
+    "--output",
+    "path",
+    required=True,
+    type=click.Path(dir_okay=False, allow_dash=True),
+    metavar="FILE",
+    help="Write the archive to this file, which must not exist yet (`-`: standard output).",
+)
 @passphrase_option.OPTION
 @options.system
 @yes_option.accepted
@@ -68,9 +75,7 @@ def create(path: str, passphrase_file: str | None) -> int:
     try:
         transfer.post(f"{PATH}/finish", backups.Finish(begun.id))
     except errors.TiercastError as error:
-        console.message(
-            f"warning: the archive is complete, but the coordinator has not recorded it: {error.message}"
-        )
+        console.message(f"warning: the archive is complete, but the coordinator has not recorded it: {error.message}")
     return exits.Exit.OK
 
 
@@ -103,9 +108,7 @@ def _open_archive_output(console: session.Session, path: str) -> Iterator[Binary
 class _Download:
     """Downloads the parts of one backup, and shows the progress of all parts in one bar."""
 
-    def __init__(
-        self, console: session.Session, transfer: artifact_transfer.Transfer, begun: backups.Begun
-    ) -> None:
+    def __init__(self, console: session.Session, transfer: artifact_transfer.Transfer, begun: backups.Begun) -> None:
         self._transfer, self._begun = transfer, begun
         self._bar = artifact_transfer.Bar(console, "backing up")
         self._done_bytes = 0

@@ -35,8 +35,14 @@ def bundle() -> None:
     shell_complete=completion.sites,
     help="Create the bundle for this site.",
 )
-@click.option("-o", "--output", "path", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
-              help="Write the bundle to this file, which must not exist yet [default: SITE-rREVISION.bundle].")  # fmt: skip
+@click.option(
+    "-o",
+    "--output",
+    "path",
+    type=click.Path(path_type=pathlib.Path, dir_okay=False),
+    metavar="FILE",
+    help="Write the bundle to this file, which must not exist yet [default: SITE-rREVISION.bundle].",
+)
 @options.system
 @yes_option.accepted
 def create(site: str, path: pathlib.Path | None) -> int:
@@ -69,14 +75,13 @@ def create(site: str, path: pathlib.Path | None) -> int:
     for warning in view.warnings:
         console.message(f"warning: {warning}")
     size = units.format_size(path.stat().st_size)
-    console.say(
-        f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}"
-    )
+    console.say(f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}")
     if view.owes:
         console.say(f"{site}, after the import: {view.owes}")
     if view.has_window:
         console.message(
-            "to override the window on site, add --now to the import, and run `tiercast server open-window` on the other servers"
+            "to override the window on site, add --now to the import, and run `tiercast server "
+            "open-window` on the other servers"
         )
     console.message(
         f"copy the bundle to the server that runs the site relay, and run there: tiercast server import {path.name}"
@@ -119,12 +124,8 @@ def receipt(file: pathlib.Path, form: str) -> int:
     table = printing.table(("SERVER", "STATE", "REVISION", "DETAIL"), rows)
     console.say(printing.format_structured(form, answer.body) or "\n".join(table))
     if view.failed_jobs:
-        console.message(
-            f"failed jobs: {wording.listing(view.failed_jobs)}; see `tiercast jobs NAME --history`"
-        )
+        console.message(f"failed jobs: {wording.listing(view.failed_jobs)}; see `tiercast jobs NAME --history`")
     states = {one.state for one in view.servers if not one.outdated}
     if states & {"failed", "refused"}:
         return exits.Exit.FAILED
-    return (
-        exits.Exit.TIMED_OUT if states - {"ready"} else exits.Exit.ABSENT if view.missing else exits.Exit.OK
-    )
+    return exits.Exit.TIMED_OUT if states - {"ready"} else exits.Exit.ABSENT if view.missing else exits.Exit.OK

@@ -49,15 +49,11 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     if not result.changed:
         console.message(f"the compatibility mode is already {mode}")
     else:
-        console.message(
-            "dry run: nothing was changed" if dry_run else f"the compatibility mode is now {mode}"
-        )
+        console.message("dry run: nothing was changed" if dry_run else f"the compatibility mode is now {mode}")
     return exits.Exit.OK
 
 
 def _request_compat_mode(console: session.Session, mode: str, *, dry_run: bool) -> api_client.Answer:
     release = {} if mode in {"off", "on", "0.1"} else {"release": mode}  # 0.3.0 rejects the field
     body = msgspec.json.encode({"enabled": mode != "off", "dry_run": dry_run, **release})
-    return console.client().call(
-        api_client.post(f"{api_client.CFG}/compatibility", body, console.random.token(16))
-    )
+    return console.client().call(api_client.post(f"{api_client.CFG}/compatibility", body, console.random.token(16)))

@@ -30,7 +30,8 @@ def whoami(form: str) -> int:
         console.say(account.name if form == "name" else _describe_account(account))
         if account.first and form == "table":
             console.message(
-                "this context holds the one-time secret from `server init`; run `tiercast login`, which uses the secret to create the first account"
+                "this context holds the one-time secret from `server init`; run `tiercast login`, which uses the "
+                "secret to create the first account"
             )
     return exits.Exit.OK
 
@@ -135,20 +136,19 @@ def set_ca(file: BinaryIO, name: str) -> int:
     try:
         ca = pem.certificates(file.read(CA_BYTES))
     except errors.UsageError as error:
-        raise errors.UsageError(
-            f"the CA in {file.name} cannot be read: {error.message}", hint=error.hint
-        ) from None
+        raise errors.UsageError(f"the CA in {file.name} cannot be read: {error.message}", hint=error.hint) from None
     try:
         where = https.find_verified_server(known.servers, ca)
     except errors.IdentityError as error:
         raise errors.IdentityError(
             error.message,
-            hint="check that the file contains the CA of this system; if a CA rotation is in progress, wait a few seconds and run the command again",
+            hint=(
+                "check that the file contains the CA of this system; if a CA rotation is in progress, wait a few "
+                "seconds and run the command again"
+            ),
         ) from error
     _update_context(console, chosen, ca=ca)
-    console.message(
-        f"context {chosen} now trusts only the new CA, which has signed the certificate of {where}"
-    )
+    console.message(f"context {chosen} now trusts only the new CA, which has signed the certificate of {where}")
     return exits.Exit.OK
 
 

@@ -69,16 +69,17 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
     facts = {
         "site": server.site or "-",
         "address": view.address or "-",
-        "revision": f"{status.format_revisions(server, wide=True)} ({server.level})"
-        if server.revision
-        else "none yet",
+        "revision": f"{status.format_revisions(server, wide=True)} ({server.level})" if server.revision else "none yet",
         "version": status.versions(server),
     }
     if not view.reason:
         if view.accepted and view.accepted != server.revision:
             facts["revision"] += f", accepted {view.accepted}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
-    yield f"{session.clean(server.server)}  {condition_text.format_line(console, server)}  {session.clean(status.reason_of(server))}"
+    yield (
+        f"{session.clean(server.server)}  {condition_text.format_line(console, server)}  "
+        f"{session.clean(status.reason_of(server))}"
+    )
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.outbox:
         yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"
@@ -104,7 +105,10 @@ def _last_known(view: base.Described) -> Iterator[str]:
     if server.linked or server.since_s is None:
         yield "The server did not respond. This is its last reported state."
     else:
-        yield f"The server is offline. This is its last known state, from {durations.format_duration(server.since_s)} ago."
+        yield (
+            "The server is offline. This is its last known state, from "
+            f"{durations.format_duration(server.since_s)} ago."
+        )
     if view.last_roles:
         rows = [
             (role.role, role_text.state_of(role), role.type, role.revision, role_text.detail_of(role))
@@ -125,9 +129,7 @@ def _role_table_lines(console: session.Session, nodes: Sequence[base.NodeView]) 
         state = [node.state, f"pid {node.pid}" if node.pid else "", printing.count(node.restarts, "restart")]
         yield f"{session.clean(node.node)}  {session.clean(', '.join(filter(None, state)))}"
         for _ in node.roles:
-            yield from (
-                f"  {line}" for line in printing.colour_column(console, [header, *next(remaining)], 1)[1:]
-            )
+            yield from (f"  {line}" for line in printing.colour_column(console, [header, *next(remaining)], 1)[1:])
 
 
 def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:

@@ -49,7 +49,10 @@ def domains() -> None:
 @click.option(
     "--local",
     is_flag=True,
-    help="Do not contact the coordinator. Read the copy of the domains that the domain centre (a role of type dc) keeps on this machine.",
+    help=(
+        "Do not contact the coordinator. Read the copy of the domains that the domain centre (a role of type dc) "
+        "keeps on this machine."
+    ),
 )
 @click.option(
     "--dir",
@@ -62,9 +65,7 @@ def domains() -> None:
 def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     """List the domains that you are allowed to see, with their attached entities."""
     console = session.current()
-    answer = (
-        _read_local_copy(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
-    )
+    answer = _read_local_copy(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
     result = answer.as_(people.DomainsView).domains
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
@@ -192,9 +193,7 @@ def _write_private_file(output: pathlib.Path, text: bytes) -> None:
         with new_file.create(output) as file:
             file.write(text)
     except FileExistsError as problem:
-        raise errors.InUseError(
-            f"{output} already exists", hint="choose another file name with -o"
-        ) from problem
+        raise errors.InUseError(f"{output} already exists", hint="choose another file name with -o") from problem
     except OSError as problem:
         if errors.lacking(problem):
             raise
@@ -233,9 +232,7 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
     client = console.client()
     flags = b'"replace":%s,"dry_run":%s' % (_json_bool(yes=replace), _json_bool(yes=dry_run))
     body = b'{"file":' + data.strip() + b"," + flags + b"}"
-    answer = client.call(
-        api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16))
-    )
+    answer = client.call(api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16)))
     done = answer.as_(people.Imported)
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
@@ -254,9 +251,7 @@ def _import_result_lines(done: people.Imported) -> list[str]:
     would = "would be " if done.dry_run else ""
     lines = [f"{would}added: {', '.join(done.added) or 'none'}"]
     lines += [f"{would}replaced: {', '.join(done.replaced)}"] if done.replaced else []
-    lines += (
-        [f"already present with different content: {', '.join(done.conflicts)}"] if done.conflicts else []
-    )
+    lines += [f"already present with different content: {', '.join(done.conflicts)}"] if done.conflicts else []
     return [*lines, f"unchanged: {done.unchanged}"]
 
 

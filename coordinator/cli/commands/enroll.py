@@ -59,10 +59,12 @@ def enroll(name: str, output: pathlib.Path) -> int:
     console = session.current()
     issued = write_identity(console, name, output)
     console.message(
-        f"enrolled {name} as {issued.server_id} in cluster {issued.cluster}; its identity is in {output}, which you must keep private"
+        f"enrolled {name} as {issued.server_id} in cluster {issued.cluster}; its identity is in {output}, which you "
+        "must keep private"
     )
     console.message(
-        f"copy the file to the new server's machine, and run there: tiercast server run --identity {shlex.quote(output.name)}"
+        "copy the file to the new server's machine, and run there: tiercast server run --identity "
+        f"{shlex.quote(output.name)}"
     )
     return exits.Exit.OK
 
@@ -70,7 +72,9 @@ def enroll(name: str, output: pathlib.Path) -> int:
 def write_identity(
     console: session.Session, name: str, output: pathlib.Path, wrap: Callable[[bytes], bytes] = bytes
 ) -> Enrollment:
-    """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the file's content."""
+    """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the
+    file's content.
+    """
     from coordinator.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
     from coordinator.trust import authority, certificates  # noqa: PLC0415
 
@@ -112,9 +116,7 @@ def _request_identity(console: session.Session, body: bytes) -> Enrollment:
             return client.call(ask).as_(Enrollment)
         except errors.TiercastError as error:
             code = api_client.code_of(error)
-            if (
-                code not in errors.TEMPORARY or code == errors.UnreachableError.code
-            ):  # probably a wrong address
+            if code not in errors.TEMPORARY or code == errors.UnreachableError.code:  # probably a wrong address
                 raise
             if console.clock.monotonic() >= end:
                 raise

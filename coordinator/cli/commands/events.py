@@ -24,9 +24,7 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
 
 
 @click.command(
-    epilog=options.examples(
-        "tiercast events --since 8h --on n7", "tiercast events --site north", "tiercast events -f"
-    )
+    epilog=options.examples("tiercast events --since 8h --on n7", "tiercast events --site north", "tiercast events -f")
 )
 @click.option(
     "--since",
@@ -89,9 +87,7 @@ def events(  # noqa: PLR0913 one parameter per option
             hint="omit -f to filter past events, as in `tiercast events --since 8h --on n7`",
         )
     console.server = console.server or console.named
-    if (
-        application
-    ):  # all clients share one stream, so this request checks the name and the coordinator's version
+    if application:  # all clients share one stream, so this request checks the name and the coordinator's version
         past_events.fetch(console, {"application": application, "limit": 1})
     printer = _EventPrinter(console, form, after, application)
     try:

@@ -80,9 +80,7 @@ def maintenance(
     if ended and end:
         raise errors.UsageError("--until and --end cannot be used together")
     if ended:
-        return _send(
-            console, form, "maintenance/end", {"names": names}, f"ended maintenance: {', '.join(names)}"
-        )
+        return _send(console, form, "maintenance/end", {"names": names}, f"ended maintenance: {', '.join(names)}")
     if not end:
         raise errors.UsageError(
             "--until is required to start maintenance",
@@ -99,9 +97,7 @@ def maintenance(
         "tiercast freeze",
     )
 )
-@options.selector_option(
-    "--site", metavar="S", help="Freeze only this site.", shell_complete=completion.sites
-)
+@options.selector_option("--site", metavar="S", help="Freeze only this site.", shell_complete=completion.sites)
 @UNTIL
 @options.message
 @options.system
@@ -131,9 +127,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 
 
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
-@options.selector_option(
-    "--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites
-)
+@options.selector_option("--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites)
 @options.system
 @printing.output_option("table", "json", "yaml")
 @yes_option.accepted
@@ -157,7 +151,8 @@ def _send(console: session.Session, form: str, verb: str, request: dict[str, Any
     console.message(line + _describe_end(result.holds, request))
     if result.unreached:
         console.message(
-            f"warning: the freeze has not reached these offline sites, which may start a change that they have already received: {wording.listing(result.unreached, UNREACHED_LISTED)}"
+            "warning: the freeze has not reached these offline sites, which may start a change that they have "
+            f"already received: {wording.listing(result.unreached, UNREACHED_LISTED)}"
         )
     return exits.Exit.OK
 
@@ -180,9 +175,7 @@ def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> 
 def _print_holds(console: session.Session, form: str, kind: str, site: str = "") -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
     matching = [
-        one
-        for one in answer.as_(holds.Holds).holds
-        if one.kind == kind and name_lists.passes_filter(site, one.site)
+        one for one in answer.as_(holds.Holds).holds if one.kind == kind and name_lists.passes_filter(site, one.site)
     ]
     empty_list.report_unknown_names(console, console.client(), selection.Selector(site=site))
     structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))

@@ -24,9 +24,7 @@ from coordinator.support import redaction
 PATH = f"{api_client.CFG}/upgrade/release"
 
 
-def write(
-    console: session.Session, client: api_client.Client, files: Mapping[str, pathlib.Path], form: str
-) -> int:
+def write(console: session.Session, client: api_client.Client, files: Mapping[str, pathlib.Path], form: str) -> int:
     """Enrol each server, write its file, and print the command that verifies and runs the file."""
     results = []
     try:
@@ -38,7 +36,8 @@ def write(
             results.append({"server": server, "file": str(path), "command": command})
             if form not in {"json", "yaml"}:
                 console.message(
-                    f"wrote {path}, which contains the private key of {server}; copy it to that machine, and run there as root:"
+                    f"wrote {path}, which contains the private key of {server}; copy it to that "
+                    "machine, and run there as root:"
                 )
                 console.say(command)
     except OSError as error:

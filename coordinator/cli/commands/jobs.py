@@ -35,9 +35,7 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
     is_flag=True,
     help="List the past runs of the selected jobs, with the last lines of failed runs.",
 )
-@click.option(
-    "--queued", is_flag=True, help="List the runs that wait for offline servers, instead of the jobs."
-)
+@click.option("--queued", is_flag=True, help="List the runs that wait for offline servers, instead of the jobs.")
 @click.option("--cancel", is_flag=True, help="Cancel the queued runs of the selected jobs.")
 @options.system
 @printing.output_option("table", "json", "yaml", "name")
@@ -61,9 +59,7 @@ def jobs(  # noqa: PLR0913 one parameter per option
     if history and (queued or cancel):
         raise errors.UsageError("--history cannot be combined with --queued or --cancel")
     if (cancel or history) and not names and selector == selection.Selector():
-        raise errors.UsageError(
-            "no job was specified", hint="name a job or a pattern, such as '*' for all jobs"
-        )
+        raise errors.UsageError("no job was specified", hint="name a job or a pattern, such as '*' for all jobs")
     console = session.current()
     client = console.client()
     if cancel:
@@ -120,9 +116,7 @@ def not_found(
 ) -> errors.NotFoundError:
     """Return the error for a name or pattern that matches no job."""
     scope = "" if selector == selection.Selector() else " on the selected servers"
-    otherwise = (
-        f"the jobs{scope} are {wording.listing(known)}" if known else "a job is a role with `type: job`"
-    )
+    otherwise = f"the jobs{scope} are {wording.listing(known)}" if known else "a job is a role with `type: job`"
     return next(fleet.unknown_name_errors(client, selector), None) or errors.NotFoundError(
         f"no job{scope} matches {word!r}", hint=findings.suggest(word.strip("*?"), known, otherwise)
     )
@@ -163,7 +157,5 @@ def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
 
 def _relative_time(wall: float, now: float) -> str:
     return (
-        f"in {durations.format_duration(wall - now)}"
-        if wall > now
-        else f"{durations.format_duration(now - wall)} ago"
+        f"in {durations.format_duration(wall - now)}" if wall > now else f"{durations.format_duration(now - wall)} ago"
     )

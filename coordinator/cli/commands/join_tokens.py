@@ -41,11 +41,42 @@ def token() -> None:
         "tiercast token create --ttl 10m --at 10.2.0.21:7402",
     )
 )
-@options.selector_option("--server", "name", single=True, metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
-@options.selector_option("--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet.")  # fmt: skip
-@click.option("--install", is_flag=True, help="Print a line that also downloads and installs Tiercast, and starts the service. The line converts a server that was installed with pip.")  # fmt: skip
-@click.option("--file", type=click.Path(path_type=pathlib.Path), default=None, help="With --install, write a file for a machine that cannot reach the system. With --site, write one file per server into this directory.")  # fmt: skip
-@click.option("--ttl", type=options.Duration(), default="1h", help="Make the join token expire after this time [default: 1h, or 24h with --install].")  # fmt: skip
+@options.selector_option(
+    "--server",
+    "name",
+    single=True,
+    metavar="NAME",
+    help=(
+        "Give the new server this name. If you omit this option, the server joins without a name and waits until you "
+        "name it with `tiercast server accept`."
+    ),
+)
+@options.selector_option(
+    "--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet."
+)
+@click.option(
+    "--install",
+    is_flag=True,
+    help=(
+        "Print a line that also downloads and installs Tiercast, and starts the service. The line converts a server "
+        "that was installed with pip."
+    ),
+)
+@click.option(
+    "--file",
+    type=click.Path(path_type=pathlib.Path),
+    default=None,
+    help=(
+        "With --install, write a file for a machine that cannot reach the system. With --site, write one file per "
+        "server into this directory."
+    ),
+)
+@click.option(
+    "--ttl",
+    type=options.Duration(),
+    default="1h",
+    help="Make the join token expire after this time [default: 1h, or 24h with --install].",
+)
 @click.option(
     "--at",
     "places",
@@ -80,40 +111,34 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     if file is not None:
         from coordinator.cli.commands import install_file  # noqa: PLC0415 only this option needs the code for artifacts
 
-        return install_file.write(
-            console, client, {one: file / f"{one}.pyz" if site else file for one in wanted}, form
-        )
+        return install_file.write(console, client, {one: file / f"{one}.pyz" if site else file for one in wanted}, form)
     is_default = click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
     ttl_s = INSTALL_TTL_S if install and is_default else given["ttl"]
     bodies = (
-        msgspec.json.encode({"server": one, "ttl_s": ttl_s} | ({"install": True} if install else {}))
-        for one in wanted
+        msgspec.json.encode({"server": one, "ttl_s": ttl_s} | ({"install": True} if install else {})) for one in wanted
     )
     made = [
-        client.call(api_client.post(TOKENS, body, console.random.token(16))).as_(servers.LineMade)
-        for body in bodies
+        client.call(api_client.post(TOKENS, body, console.random.token(16))).as_(servers.LineMade) for body in bodies
     ]
     commands = [
-        (install_line.line if install else _format_join_command)(
-            one, given["places"] or one.at, given["directory"]
-        )
+        (install_line.line if install else _format_join_command)(one, given["places"] or one.at, given["directory"])
         for one in made
     ]
     if form in {"json", "yaml"}:
-        items = [
-            {**msgspec.to_builtins(one), "command": command}
-            for one, command in zip(made, commands, strict=True)
-        ]
+        items = [{**msgspec.to_builtins(one), "command": command} for one, command in zip(made, commands, strict=True)]
         console.say(
-            printing.format_structured(form, msgspec.json.encode({"tokens": items} if site else items[0]))
-            or ""
+            printing.format_structured(form, msgspec.json.encode({"tokens": items} if site else items[0])) or ""
         )
         return exits.Exit.OK
     for created, command in zip(made, commands, strict=True):
         if form != "name":
-            machine = f"{'as root ' if install else ''}on {created.server if created.server and (site or install) else 'the new machine'}"
+            machine = (
+                f"{'as root ' if install else ''}on "
+                f"{created.server if created.server and (site or install) else 'the new machine'}"
+            )
             console.message(
-                f"run this {machine} before {printing.format_time(created.expires)} (the token works once and is not shown again):"
+                f"run this {machine} before {printing.format_time(created.expires)} (the token works "
+                "once and is not shown again):"
             )
         console.say(created.line if form == "name" else command)
     if not (name or site or form == "name"):
@@ -254,9 +279,7 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
-    membership = _send_membership_change(
-        console, f"{_server_path(name)}/expel", {"reason": reason}, form, client
-    )
+    membership = _send_membership_change(console, f"{_server_path(name)}/expel", {"reason": reason}, form, client)
     if membership is not None:
         console.message(
             f"expelled {membership.server} ({membership.server_id}); its name can now be given to another machine"

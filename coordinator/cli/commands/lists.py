@@ -42,9 +42,7 @@ def sites(form: str) -> int:
             )
             for one in view.sites
         ]
-        console.say_coloured(
-            condition_text.table(console, ("SITE", *condition_text.HEAD, "SERVERS", "READY"), rows)
-        )
+        console.say_coloured(condition_text.table(console, ("SITE", *condition_text.HEAD, "SERVERS", "READY"), rows))
     return exits.Exit.OK
 
 
@@ -57,9 +55,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
     """List servers, including those that are not assigned to a site (state `parked`)."""
     console = session.current()
     client = console.client()
-    whole = fleet.fetch_all_pages(
-        client, "servers", selector, {"not_converged": "true" if not_converged else ""}
-    )
+    whole = fleet.fetch_all_pages(client, "servers", selector, {"not_converged": "true" if not_converged else ""})
     empty_list.report_unknown_names(console, client, selector, is_empty=not whole["servers"])
     if form in _STRUCTURED:
         console.say(printing.format_structured(form, msgspec.json.encode(whole["servers"])) or "")
@@ -69,9 +65,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
         console.say("\n".join(item.server for item in result))
     else:
         wide = form == "wide"
-        rows = [
-            (*status.server_row(item, wide=wide), *(_wide_cells(item) if wide else ())) for item in result
-        ]
+        rows = [(*status.server_row(item, wide=wide), *(_wide_cells(item) if wide else ())) for item in result]
         head = (
             *status.SERVER_HEAD,
             *(("LEVEL", "ONLINE", "ROLES", "VERSION", *machine_text.HEAD) if wide else ()),
@@ -180,9 +174,7 @@ def _print_role_totals(console: session.Session, view: views.RolesView, *, wide:
         if wide or group.state != group_states.PROTECTED:
             console.message(session.clean(f"group {group.group}: {group.summary}"))
     if view.removed_left_out:
-        console.message(
-            f"not listed: {wording.count(view.removed_left_out, 'more removed role')}; use --site"
-        )
+        console.message(f"not listed: {wording.count(view.removed_left_out, 'more removed role')}; use --site")
 
 
 def _reason(row: views.RoleRow) -> str:
@@ -207,8 +199,7 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
     for site, of_site in itertools.groupby(nodes, key=lambda row: row.site):
         yield session.clean(site)
         servers = [
-            (name, list(server_nodes))
-            for name, server_nodes in itertools.groupby(of_site, key=lambda row: row.server)
+            (name, list(server_nodes)) for name, server_nodes in itertools.groupby(of_site, key=lambda row: row.server)
         ]
         for index, (server, server_nodes) in enumerate(servers):
             last = index == len(servers) - 1
@@ -216,7 +207,10 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
             for number, node in enumerate(server_nodes):
                 twig = "└─" if number == len(server_nodes) - 1 else "├─"
                 roles = session.clean(", ".join(node.roles))
-                yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(states.label(node.state))}  {roles}"
+                yield (
+                    f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  "
+                    f"{console.coloured(states.label(node.state))}  {roles}"
+                )
 
 
 def format_counts(counts: Mapping[str, int]) -> str:

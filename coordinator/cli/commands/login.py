@@ -29,9 +29,7 @@ HIDDEN = "token"
     )
 )
 @click.argument("name", required=False, metavar="[NAME[@DOMAIN]]")
-@click.option(
-    "--ttl", type=options.Duration(), default="12h", show_default=True, help="Stay logged in for this long."
-)
+@click.option("--ttl", type=options.Duration(), default="12h", show_default=True, help="Stay logged in for this long.")
 @password_prompt.from_stdin
 @click.option("--sso", is_flag=True, help="Log in through the identity provider (single sign-on).")
 @click.option(
@@ -39,8 +37,12 @@ HIDDEN = "token"
     is_flag=True,
     help="With --sso, print the URL of the identity provider's login page instead of opening a browser.",
 )
-@click.option("--port", type=click.IntRange(1, 65535), metavar="PORT",
-              help=f"With --sso, receive the identity provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].")  # fmt: skip
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    metavar="PORT",
+    help=f"With --sso, receive the identity provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].",
+)
 @options.system
 @printing.output_option("table", "json", "yaml", "name")
 def login(  # noqa: PLR0913 one parameter per option
@@ -59,7 +61,8 @@ def login(  # noqa: PLR0913 one parameter per option
     """
     if sso and (name is not None or from_stdin):
         raise errors.UsageError(
-            "--sso cannot be combined with a name or --password-stdin, because the identity provider asks for the credentials"
+            "--sso cannot be combined with a name or --password-stdin, because the identity provider "
+            "asks for the credentials"
         )
     if not sso and (no_browser or port is not None):
         raise errors.UsageError("--no-browser and --port can only be used with --sso")
@@ -69,15 +72,14 @@ def login(  # noqa: PLR0913 one parameter per option
     if sso and first:
         raise errors.RefusedError(
             "logging in with --sso would replace the one-time secret of `server init` in this context",
-            hint="run `tiercast login` first to create a local administrator, who can log in even when the identity provider is down",
+            hint=(
+                "run `tiercast login` first to create a local administrator, who can log in even when the identity "
+                "provider is down"
+            ),
         )
     if sso:
-        is_default = (
-            click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
-        )
-        answer = sso_login.login(
-            console, None if is_default else ttl, port or sso_login.PORT, browser=not no_browser
-        )
+        is_default = click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
+        answer = sso_login.login(console, None if is_default else ttl, port or sso_login.PORT, browser=not no_browser)
     else:
         answer = _login_with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
     issued = answer.as_(people.Issued)
@@ -89,7 +91,8 @@ def login(  # noqa: PLR0913 one parameter per option
     elif form == "name":
         console.say(issued.name)
     console.message(
-        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.format_time(issued.expires)}"
+        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until "
+        f"{printing.format_time(issued.expires)}"
     )
     return exits.Exit.OK
 
@@ -111,7 +114,8 @@ def _login_with_password(
     account_name, _, domain = (name or FIRST_NAME).partition("@")
     if first and not domain:
         console.message(
-            f"this is the first login: it creates the account {account_name}, and the one-time secret from `server init` then expires"
+            f"this is the first login: it creates the account {account_name}, and the one-time secret from `server "
+            "init` then expires"
         )
         path, owner = f"{LOGIN}/first", {"name": account_name}
         readings: tuple[str, ...] = (
@@ -160,9 +164,7 @@ def _context(console: session.Session) -> str:
     """Return the name of the context in which a login stores its token. If the user selected the system by its
     address rather than by a context, the name is the system's host name.
     """
-    current = (
-        "" if _is_selected_by_address(console) else contexts.read(contexts.path(console.environment)).current
-    )
+    current = "" if _is_selected_by_address(console) else contexts.read(contexts.path(console.environment)).current
     return console.context or current or _host(console.system())
 
 
@@ -194,9 +196,7 @@ def _store_token(console: session.Session, name: str, token: str) -> None:
 
 def _is_selected_by_address(console: session.Session) -> bool:
     """Return whether the system was given by its address and CA rather than by a context."""
-    return (
-        bool(console.server or console.environment.get(session.SERVER)) and session.CA in console.environment
-    )
+    return bool(console.server or console.environment.get(session.SERVER)) and session.CA in console.environment
 
 
 def _host(context: contexts.Context) -> str:

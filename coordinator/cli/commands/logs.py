@@ -91,9 +91,7 @@ def logs(  # noqa: PLR0913 one parameter per option
     selected, reachable = fleet.select_with_short_names(
         client, roles, selector, lambda words: _select(client, words, selector, offline)
     )
-    readers = {
-        target: _reader(console, target, selector, (form, len(selected) > 1), query) for target in selected
-    }
+    readers = {target: _reader(console, target, selector, (form, len(selected) > 1), query) for target in selected}
     with console.streaming():
         for target in (unread := list(reachable)):
             if copies := _print_existing(client, target, readers[target], offline, selector):
@@ -118,9 +116,7 @@ def _reader(
     style: tuple[str, bool],
     query: dict[str, str],
 ) -> "_Reader":
-    is_pinned = (
-        selector.site or selector.server or selector.label
-    )  # otherwise a role is followed when it moves
+    is_pinned = selector.site or selector.server or selector.label  # otherwise a role is followed when it moves
     return _Reader(console, target.role, style, query | ({"on": target.server} if is_pinned else {}))
 
 
@@ -159,9 +155,7 @@ def _print_existing(
         if fleet.server_is_unreachable(error):
             server = target.server or fleet.describe_role(client, target.role).server
             offline.add(msgspec.structs.replace(target, server=server))
-        elif api_client.code_of(error) == "not_found" and (
-            copies := _find_generated_roles(client, target, selector)
-        ):
+        elif api_client.code_of(error) == "not_found" and (copies := _find_generated_roles(client, target, selector)):
             return copies
         else:
             reader.fail(error)
@@ -191,9 +185,7 @@ def _follow(console: session.Session, client: api_client.Client, readers: Sequen
 class _Reader:
     """Prints the log of one role and remembers how far it has read."""
 
-    def __init__(
-        self, console: session.Session, role: str, form: tuple[str, bool], query: dict[str, str]
-    ) -> None:
+    def __init__(self, console: session.Session, role: str, form: tuple[str, bool], query: dict[str, str]) -> None:
         """Create a reader for the log of `role`. `form` is a pair: the output format, and whether to start each
         line with the role's name.
         """
@@ -259,9 +251,7 @@ class _Reader:
         if wait_s:
             query["wait"] = f"{wait_s:g}s"
         path = f"{fleet.role_path(self._role)}/logs?{urllib.parse.urlencode(query)}"
-        page = client.call(api_client.Ask(path=path, timeout_s=WAIT_S + polling.SLACK_S)).as_(
-            programs.LogView
-        )
+        page = client.call(api_client.Ask(path=path, timeout_s=WAIT_S + polling.SLACK_S)).as_(programs.LogView)
         if self._server not in {"", page.server}:
             self._console.message(f"{self._role} has moved to {page.server}")
         elif page.lost:

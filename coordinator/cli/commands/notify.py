@@ -28,14 +28,10 @@ def test(receiver: str, form: str) -> int:
     The coordinator sends the message. The command exits with 5 if the receiver does not accept it.
     """
     console, body = session.current(), msgspec.json.encode(problems.TestReceiver(receiver))
-    answer = console.client().call(
-        api_client.post(f"{api_client.CFG}/notify/test", body, console.random.token(16))
-    )
+    answer = console.client().call(api_client.post(f"{api_client.CFG}/notify/test", body, console.random.token(16)))
     result = answer.as_(problems.Tested)
     if not printing.print_structured(console, form, answer.body) and result.delivered:
         console.say(f"the receiver {result.receiver} has accepted the trial message")
     if not result.delivered:
-        console.message(
-            f"error: the receiver {result.receiver} has not accepted the trial message: {result.cause}"
-        )
+        console.message(f"error: the receiver {result.receiver} has not accepted the trial message: {result.cause}")
     return exits.Exit.OK if result.delivered else exits.Exit.FAILED

@@ -37,9 +37,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
     if view.events:
         console.say_coloured([_line(console, one) for one in view.events])
     else:
-        retention_note = (
-            f"; the stored events begin at {printing.format_time(view.first)}" if view.first else ""
-        )
+        retention_note = f"; the stored events begin at {printing.format_time(view.first)}" if view.first else ""
         console.message(f"no events found{retention_note}")
     if view.next:
         console.message("there are older events; increase --limit, or filter with --on or --site")

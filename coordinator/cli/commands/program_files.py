@@ -24,7 +24,10 @@ def signing_request(folder: pathlib.Path) -> str:
     if (folder / CERTIFICATE).exists():
         raise errors.InUseError(
             f"{folder / CERTIFICATE} already exists",
-            hint=f"run `tiercast admin token renew {shlex.quote(str(folder))}` to renew that certificate, or choose another directory",
+            hint=(
+                f"run `tiercast admin token renew {shlex.quote(str(folder))}` to renew that certificate, or choose "
+                "another directory"
+            ),
         )
     from coordinator.trust import certificates  # noqa: PLC0415 30 ms that other commands of the group save
 

@@ -39,9 +39,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
 @options.system
 @fleet.selector_options
 @yes_option.accepted
-def restart(
-    roles: Sequence[str], selector: selection.Selector, at_once: int, timeout: float, *, dry_run: bool
-) -> int:
+def restart(roles: Sequence[str], selector: selection.Selector, at_once: int, timeout: float, *, dry_run: bool) -> int:
     """Restart roles one after another, with their current parameters.
 
     The command waits until a role is ready before it restarts the next role. If a role fails, the remaining roles
@@ -108,16 +106,12 @@ def _find_role(client: api_client.Client, role: str) -> fleet.Target:
     return fleet.Target(view.role, view.server, view.site, _state(view))
 
 
-def _restart_order_table(
-    console: session.Session, targets: Sequence[fleet.Target], at_once: int
-) -> list[str]:
+def _restart_order_table(console: session.Session, targets: Sequence[fleet.Target], at_once: int) -> list[str]:
     rows = [
         (str(number // at_once + 1), target.role, states.label(target.state), target.server, target.site)
         for number, target in enumerate(targets)
     ]
-    return printing.colour_column(
-        console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2
-    )
+    return printing.colour_column(console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2)
 
 
 class RollingRestart:
@@ -147,9 +141,7 @@ class RollingRestart:
             batch, start_code = self._start_batch(remaining, at_once)
             code = self._wait(batch, started) or start_code
         if remaining:
-            self._console.message(
-                f"not restarted: {wording.listing((target.role for target in remaining), 10)}"
-            )
+            self._console.message(f"not restarted: {wording.listing((target.role for target in remaining), 10)}")
         return code or (exits.Exit.INTERRUPTED if self._interrupted else exits.Exit.OK)
 
     def _start_batch(self, remaining: list[fleet.Target], size: int) -> tuple[list[fleet.Target], exits.Exit]:
@@ -184,7 +176,8 @@ class RollingRestart:
         view = fleet.describe_role(self._client, target.role)
         if view.server != target.server:
             raise errors.RefusedError(
-                f"cannot restart {target.role} on {target.server}, because the coordinator would send the restart to {view.server or 'no server'}"
+                f"cannot restart {target.role} on {target.server}, because the coordinator would send the restart to "
+                f"{view.server or 'no server'}"
             )
         if view.state is None and view.reason:
             return False
@@ -239,9 +232,7 @@ class RollingRestart:
         if view is not None and view.state is not None and view.state.code == long_stops.DRAINING:
             self._draining_s[target.role], state = elapsed_s, view.state.detail
         if elapsed_s - self._draining_s.get(target.role, 0.0) >= self._timeout_s:
-            self._console.message(
-                f"error: {subject} is not ready after {elapsed}: {(view and _detail(view)) or state}"
-            )
+            self._console.message(f"error: {subject} is not ready after {elapsed}: {(view and _detail(view)) or state}")
             return exits.Exit.TIMED_OUT
         if self._console.terminal or self._last_state.get(target.role) != state:
             self._console.progress(f"{subject}: {state}, {elapsed}")
@@ -258,9 +249,7 @@ class RollingRestart:
             if self._interrupted:
                 raise
             self._interrupted = True
-            self._console.message(
-                "stopping after the current roles are ready; press Ctrl-C again to stop waiting"
-            )
+            self._console.message("stopping after the current roles are ready; press Ctrl-C again to stop waiting")
 
 
 def _describe_command_hint(target: fleet.Target) -> str:

@@ -40,10 +40,18 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
 @set_option.parameters
 @click.option("--at-once", type=click.IntRange(min=1), metavar="N",
               help="Run at most this many jobs at a time [default: all].")  # fmt: skip
-@click.option("--when-back", type=options.Duration(), metavar="DURATION",
-              help="Queue the jobs of offline servers for this long, such as 24h. A queued job runs when its server reconnects.")  # fmt: skip
-@click.option("--timeout", type=options.Duration(), metavar="DURATION",
-              help="Stop waiting for results after this time. Jobs that have already started keep running.")  # fmt: skip
+@click.option(
+    "--when-back",
+    type=options.Duration(),
+    metavar="DURATION",
+    help="Queue the jobs of offline servers for this long, such as 24h. A queued job runs when its server reconnects.",
+)
+@click.option(
+    "--timeout",
+    type=options.Duration(),
+    metavar="DURATION",
+    help="Stop waiting for results after this time. Jobs that have already started keep running.",
+)
 @click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")
 @options.system
 @printing.output_option("table", "json")
@@ -67,9 +75,7 @@ def run(  # noqa: PLR0913 one parameter per option
     reached and no job was queued.
     """
     if not names and not selector.like:
-        raise errors.UsageError(
-            "no job was specified", hint="name a job or a pattern, or use --like TEMPLATE"
-        )
+        raise errors.UsageError("no job was specified", hint="name a job or a pattern, or use --like TEMPLATE")
     if (when_back or 0.0) > jobs.WHEN_BACK_MAX_S:
         raise errors.UsageError(
             f"--when-back is too long: {durations.format_duration(when_back or 0.0)} (limit 30 days)"
@@ -119,9 +125,7 @@ class Runs:
         self._when_back_s = when_back_s
         self._quiet = quiet
         self._parameters = parameters or {}
-        self.views = {
-            job.role: jobs.RunView(job.role, job.server, job.site, "", NOT_STARTED) for job in selected
-        }
+        self.views = {job.role: jobs.RunView(job.role, job.server, job.site, "", NOT_STARTED) for job in selected}
         self._active: dict[str, float] = {}
         """The runs that the command is waiting for, each with the time at which its server last responded."""
 
@@ -153,9 +157,7 @@ class Runs:
                 parameters=self._parameters,
             )
             before = {role: self.views[role] for role in request.roles}
-            self.views |= {
-                role: msgspec.structs.replace(view, state=jobs.UNKNOWN) for role, view in before.items()
-            }
+            self.views |= {role: msgspec.structs.replace(view, state=jobs.UNKNOWN) for role, view in before.items()}
             try:
                 views = self._post(RUNS, request)
             except errors.TiercastError as error:
@@ -177,9 +179,7 @@ class Runs:
                 if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
                 replace = msgspec.structs.replace
-                views = tuple(
-                    replace(self.views[role], state=jobs.UNKNOWN, detail=error.message) for role in wanted
-                )
+                views = tuple(replace(self.views[role], state=jobs.UNKNOWN, detail=error.message) for role in wanted)
             for view in views:
                 self._record(view)
         if self._active and self._console.terminal:
@@ -208,9 +208,7 @@ class Runs:
         counts = collections.Counter(view.state for view in self.views.values())
         if counts.keys() == {NOT_STARTED}:
             return
-        self._console.message(
-            ", ".join(f"{count} {state.replace('-', ' ')}" for state, count in counts.items())
-        )
+        self._console.message(", ".join(f"{count} {state.replace('-', ' ')}" for state, count in counts.items()))
         if not _IN_PROGRESS.isdisjoint(counts):
             self._console.message("runs that have started continue on their servers; see `tiercast jobs`")
 

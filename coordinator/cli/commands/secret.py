@@ -49,12 +49,8 @@ def secret() -> None:
 )
 @click.argument("name", shell_complete=completion.secrets)
 @click.argument("misplaced", nargs=-1, metavar="")
-@click.option(
-    "--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte."
-)
-@click.option(
-    "--generate", is_flag=True, help=f"Generate a value of {GENERATED_CHARACTERS} random letters and digits."
-)
+@click.option("--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte.")
+@click.option("--generate", is_flag=True, help=f"Generate a value of {GENERATED_CHARACTERS} random letters and digits.")
 @rollout_options.given
 @options.wait
 @options.timeout
@@ -74,35 +70,30 @@ def put(
     """Create a secret, or change its value and roll the new value out to the roles that use the secret.
 
     By default, the command prompts for the value, or reads it from standard input if there is no terminal. If
-    standard input is a single line of text, the line ending and a byte order mark are removed. Multi-line or binary input is stored byte
-    for byte. With --from-file, the value is always stored byte for byte, and the file name `-` means standard
-    input.
+    standard input is a single line of text, the line ending and a byte order mark are removed. Multi-line or binary
+    input is stored byte for byte. With --from-file, the value is always stored byte for byte, and the file name `-`
+    means standard input.
     """
     console = session.current()
     if misplaced or "=" in name:
         raise errors.UsageError(
-            "the value of a secret must not be an argument, because other users can see arguments and the shell saves them in its history",
+            "the value of a secret must not be an argument, because other users can see arguments and the shell saves "
+            "them in its history",
             hint="type the value at the prompt, pipe it to standard input, or use --from-file",
         )
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
     rollout = rollout_options.pop_request_fields(option_values)
-    choice = msgspec.convert(
-        {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
-    )
+    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
     client = console.client()
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     sender = change.ChangeSubmitter(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
-    sender.undo = (
-        f"tiercast secret put {shlex.quote(name)} --urgent" if rollout.get("urgent") else change.ABORT
-    )
+    sender.undo = f"tiercast secret put {shlex.quote(name)} --urgent" if rollout.get("urgent") else change.ABORT
     answer = sender.send(SECRETS, request, sources.DocumentRef())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
-    console.message(
-        f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet")
-    )
+    console.message(f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet"))
     return _wait_for_rollout(console, sender, answer, stored.applied, choice)
 
 
@@ -128,9 +119,7 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     confirmation.
     """
     console, rollout = session.current(), rollout_options.pop_request_fields(option_values)
-    choice = msgspec.convert(
-        {**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions
-    )
+    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
     request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
@@ -138,15 +127,11 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
         _print_forecast(console, predicted)
         if not review.confirm_action(console, f"rotate {_format_names(preview.secrets)}", predicted):
             return exits.Exit.OK
-    sender = change.ChangeSubmitter(
-        console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE
-    )
+    sender = change.ChangeSubmitter(console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE)
     sender.undo = "tiercast secret put NAME --urgent" if rollout.get("urgent") else change.ABORT
     answer = sender.send(f"{SECRETS}/rotate", request, sources.DocumentRef())
     rotated = answer.as_(secrets.Rotated)
-    console.message(
-        f"{'would rotate' if choice.dry_run else 'new values for'} {_format_names(rotated.secrets)}"
-    )
+    console.message(f"{'would rotate' if choice.dry_run else 'new values for'} {_format_names(rotated.secrets)}")
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
     return _wait_for_rollout(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
@@ -247,9 +232,7 @@ def _describe_bom_and_newline(data: bytes, *, is_line: bool) -> str:
 
 
 @secret.command(
-    epilog=options.examples(
-        "tiercast secret get db/b001", "tiercast secret get tls/key --version 3 > old.key"
-    )
+    epilog=options.examples("tiercast secret get db/b001", "tiercast secret get tls/key --version 3 > old.key")
 )
 @click.argument("name", shell_complete=completion.secrets)
 @click.option(
@@ -302,9 +285,7 @@ def list_(prefix: str, form: str) -> int:
     return exits.Exit.OK
 
 
-@secret.command(
-    epilog=options.examples("tiercast secret status db/", "tiercast secret status db/b001 -o wide")
-)
+@secret.command(epilog=options.examples("tiercast secret status db/", "tiercast secret status db/b001 -o wide"))
 @_PREFIX
 @options.system
 @printing.output_option("table", "wide", "json", "yaml")
@@ -321,9 +302,7 @@ def status(prefix: str, form: str) -> int:
     if not uses:
         console.message("no role uses a secret" + (f" whose name begins with {prefix}" if prefix else ""))
     elif form == "wide":
-        rows = [
-            (use.name, str(use.version or "-"), _state(use), use.server, use.role, use.detail) for use in uses
-        ]
+        rows = [(use.name, str(use.version or "-"), _state(use), use.server, use.role, use.detail) for use in uses]
         console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVER", "ROLE", "DETAIL"), rows))
     else:
         console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _group_uses(uses)))

@@ -56,9 +56,7 @@ def services(
                 "--site cannot be used with --local, because a server knows only its own site",
                 hint="omit --local to ask the coordinator about any site",
             )
-        lists = _read_locally(
-            console, local_socket.path(console.environment, directory), template, is_watch=is_watch
-        )
+        lists = _read_locally(console, local_socket.path(console.environment, directory), template, is_watch=is_watch)
     else:
         lists = _read_from_coordinator(console, template, site)
     current = next(lists)
@@ -81,9 +79,7 @@ def _read_locally(
 ) -> Iterator[service_messages.ServiceList]:
     if not is_watch:
         return iter((local_socket.services(path, template),))
-    return local_socket.watch_services(
-        path, template, on_outage=lambda reason: console.progress(f"{reason}; retrying")
-    )
+    return local_socket.watch_services(path, template, on_outage=lambda reason: console.progress(f"{reason}; retrying"))
 
 
 def _read_from_coordinator(
@@ -98,9 +94,7 @@ def _read_from_coordinator(
         on_outage=lambda reason: console.progress(f"{reason}; retrying"),
     )
     first = next(lists)
-    empty_list.report_unknown_names(
-        console, client, selection.Selector(site=site), is_empty=not first.services
-    )
+    empty_list.report_unknown_names(console, client, selection.Selector(site=site), is_empty=not first.services)
     yield first
     yield from lists
 

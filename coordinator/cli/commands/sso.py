@@ -37,22 +37,40 @@ def sso() -> None:
     metavar="ID",
     help="Use this client ID, which the identity provider has assigned to Tiercast.",
 )
-@click.option("--secret-name", metavar="NAME",
-              help="Read the client secret from this stored secret (see `tiercast secret put`). Omit this option if Tiercast is registered as a public client, which has no secret.")  # fmt: skip
+@click.option(
+    "--secret-name",
+    metavar="NAME",
+    help=(
+        "Read the client secret from this stored secret (see `tiercast secret put`). Omit this option if Tiercast is "
+        "registered as a public client, which has no secret."
+    ),
+)
 @click.option(
     "--ca",
     metavar="FILE",
-    help="Verify the identity provider's TLS certificate with the CA in this file [default: the operating system's CAs].",
+    help=(
+        "Verify the identity provider's TLS certificate with the CA in this file [default: the operating system's CAs]."
+    ),
 )
 @click.option(
     "--proxy",
     metavar="URL",
     help="Make the coordinator connect to the identity provider through this HTTP proxy.",
 )
-@click.option("--web-url", "web_urls", multiple=True, metavar="URL",
-              help="Allow logins to the web UI at this address. Can be repeated [default: the context's addresses].")  # fmt: skip
-@click.option("--oidc-scope", "oidc_scopes", multiple=True, metavar="SCOPE",
-              help="Request this OpenID Connect scope from the identity provider. Can be repeated [default: email, profile].")  # fmt: skip
+@click.option(
+    "--web-url",
+    "web_urls",
+    multiple=True,
+    metavar="URL",
+    help="Allow logins to the web UI at this address. Can be repeated [default: the context's addresses].",
+)
+@click.option(
+    "--oidc-scope",
+    "oidc_scopes",
+    multiple=True,
+    metavar="SCOPE",
+    help="Request this OpenID Connect scope from the identity provider. Can be repeated [default: email, profile].",
+)
 @click.option(
     "--username-claim",
     metavar="CLAIM",
@@ -63,9 +81,7 @@ def sso() -> None:
     metavar="CLAIM",
     help="Read a user's groups from this OpenID Connect claim [default: groups].",
 )
-@click.option(
-    "--display-name", metavar="TEXT", help="Show the identity provider under this name on the login page."
-)
+@click.option("--display-name", metavar="TEXT", help="Show the identity provider under this name on the login page.")
 @click.option("--session-ttl", "session_ttl_s", type=options.Duration(),
               help="Make each new single sign-on session expire after this time [default: 12h].")  # fmt: skip
 @options.system
@@ -121,9 +137,7 @@ def _read_ca_file(file: str) -> str:
 
 def _addresses(console: session.Session) -> list[str]:
     endpoints = map(https.parse_address, console.system().servers)
-    return [
-        f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}" for host, port in endpoints
-    ]
+    return [f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}" for host, port in endpoints]
 
 
 def _current(client: api_client.Client) -> api.SettingsView | None:
@@ -136,9 +150,7 @@ def _current(client: api_client.Client) -> api.SettingsView | None:
 
 
 def _redirect_uris(current: api.SettingsView) -> list[str]:
-    return [
-        origin + api.CALLBACK for origin in (*current.web_urls, sso_login.redirect_origin(sso_login.PORT))
-    ]
+    return [origin + api.CALLBACK for origin in (*current.web_urls, sso_login.redirect_origin(sso_login.PORT))]
 
 
 @sso.command()
@@ -157,9 +169,7 @@ def show(form: str) -> int:
         "issuer": current.issuer,
         "display name": current.display_name,
         "client ID": current.client_id,
-        "client secret": f"stored as {current.secret_name}"
-        if current.secret_name
-        else "none (public client)",
+        "client secret": f"stored as {current.secret_name}" if current.secret_name else "none (public client)",
         "trusted CAs": "the configured CA" if current.ca_pem else "those of the operating system",
         "proxy": current.proxy,
         "redirect URIs": ", ".join(_redirect_uris(current)),
@@ -192,12 +202,23 @@ def show(form: str) -> int:
 )
 @click.argument("group")
 @click.argument("role", type=click.Choice(admin.ROLES))
-@click.option("--site", "sites", multiple=True, callback=options.split_entries, metavar="SITE",
-              help="Limit the group's members to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
+@click.option(
+    "--site",
+    "sites",
+    multiple=True,
+    callback=options.split_entries,
+    metavar="SITE",
+    help="Limit the group's members to this site, or to the sites that match a pattern. Can be repeated.",
+)
 @click.option("--label", "labels", multiple=True, callback=options.split_entries, metavar="KEY=VALUE",
               help="Limit the group's members to the sites with this label. Can be repeated.")  # fmt: skip
-@click.option("--scope", "scopes", multiple=True, metavar="SCOPE",
-              help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip
+@click.option(
+    "--scope",
+    "scopes",
+    multiple=True,
+    metavar="SCOPE",
+    help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.",
+)
 @options.system
 @printing.output_option(*_FORMS)
 @yes_option.accepted

@@ -35,7 +35,10 @@ SITE = options.selector_option(
 NOT_CONVERGED = click.option(
     "--not-converged",
     is_flag=True,
-    help="Show only the servers that have not converged. A server has converged when it runs its assigned revision and is ready.",
+    help=(
+        "Show only the servers that have not converged. A server has converged when it runs its "
+        "assigned revision and is ready."
+    ),
 )
 
 
@@ -45,9 +48,7 @@ NOT_CONVERGED = click.option(
     )
 )
 @click.argument("rollout", required=False, callback=options.not_empty, metavar="[ROLLOUT]")
-@options.application(
-    "Show the servers as if they ran only this application, and which site runs which version."
-)
+@options.application("Show the servers as if they ran only this application, and which site runs which version.")
 @SITE
 @NOT_CONVERGED
 @click.option(
@@ -140,9 +141,7 @@ def resolve_rollout_id(client: api_client.Client, application: str, which: str) 
     if not application:
         return which
     if which != "active":
-        raise errors.UsageError(
-            "--app cannot be combined with a revision or a rollout", hint="omit one of the two"
-        )
+        raise errors.UsageError("--app cannot be combined with a revision or a rollout", hint="omit one of the two")
     ask = api_client.Ask(path=waiting.for_application(f"{api_client.CFG}/status", application))
     view = client.call(ask).as_(base.StatusView)
     return which if view.rollout is None else view.rollout.id
@@ -161,9 +160,7 @@ def print_rollout(
             waited = rollout_wait.Waiter(console, client, rollout).wait(level, timeout_s)
         view, body, code = waited.view, waited.body, waited.exit
     else:
-        answer = client.call(
-            api_client.Ask(path=f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}")
-        )
+        answer = client.call(api_client.Ask(path=f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}"))
         view, body = answer.as_(base.RolloutView), answer.body
         code = _rollout_exit_code(view)
     structured = printing.format_structured(form, body)
@@ -198,9 +195,7 @@ def _rollout_exit_code(view: base.RolloutView | None) -> exits.Exit:
     return exits.Exit.OK if view is None else exits.of_state(view.state, absent_matter=True)
 
 
-def _watch(
-    console: session.Session, client: api_client.Client, query: dict[str, str], wanted: tuple[str, bool]
-) -> int:
+def _watch(console: session.Session, client: api_client.Client, query: dict[str, str], wanted: tuple[str, bool]) -> int:
     """Print the status whenever it changes, but at most once every `WATCH_S` seconds, until the user presses
     Ctrl-C.
     """
@@ -212,9 +207,7 @@ def _watch(
             try:
                 patience_s = WATCH_WAIT_S + polling.SLACK_S
                 answer = client.call(
-                    api_client.Ask(
-                        path=f"{api_client.CFG}/status?{query_string}", timeout_s=patience_s, patient=False
-                    )
+                    api_client.Ask(path=f"{api_client.CFG}/status?{query_string}", timeout_s=patience_s, patient=False)
                 )
                 view = answer.as_(base.StatusView)
                 if view.index != index or answer.as_of:
@@ -223,9 +216,7 @@ def _watch(
                     _print_status(console, answer, view, wanted, query.get("application", ""))
                     index = view.index
                     if view.rollout and not answer.as_of:
-                        print_versions(
-                            console, client, query.get("application", ""), wanted[0], query["site"]
-                        )
+                        print_versions(console, client, query.get("application", ""), wanted[0], query["site"])
             except errors.TiercastError as error:
                 if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
@@ -252,9 +243,7 @@ def _print_status(
         console.say_coloured([*problem_text.table(console, view, every=False), *_tree(console, view)])
     else:
         every = form == "wide"
-        server_lines = (
-            _servers(console, view, wide=every) if details else _delayed_servers_table(console, view)
-        )
+        server_lines = _servers(console, view, wide=every) if details else _delayed_servers_table(console, view)
         notes = [session.clean(line) for line in status_summary.notes(view, every=every)]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
@@ -282,9 +271,7 @@ def _format_active_release(view: base.StatusView, *, wide: bool = False) -> str:
     return rollouts.format_rollout_name(view.rollout.version.revision, view.rollout.first_revision, wide=wide)
 
 
-def _headline(
-    console: session.Session, view: base.StatusView, *, wide: bool = False, with_digest: bool = True
-) -> str:
+def _headline(console: session.Session, view: base.StatusView, *, wide: bool = False, with_digest: bool = True) -> str:
     line = _format_active_release(view, wide=wide)
     if with_digest:  # it belongs to the whole document, not to the revision of an application
         line += f"  digest {printing.short_digest(view.digest)}"
@@ -306,9 +293,7 @@ def _delayed_servers_table(console: session.Session, view: base.StatusView) -> l
     and why.
     """
     rows = status_summary.server_rows(view)
-    table = (
-        printing.colour_column(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
-    )
+    table = printing.colour_column(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
     more = status_summary.omitted_servers_line(view)
     return ["", *table, *([more] if more else [])] if table or more else []
 
@@ -325,8 +310,8 @@ def versions(server: base.ServerView) -> str:
 
 
 def format_revisions(server: base.ServerView, *, wide: bool = False) -> str:
-    """Format the revision of a server, and those of its applications that run a later one. A release keeps the number with
-    which it began, and the `wide` form adds its later number.
+    """Format the revision of a server, and those of its applications that run a later one. A release keeps the number
+    with which it began, and the `wide` form adds its later number.
     """
     parts, renamed = [], server.release_names or {}
     for name, revision in {"": server.revision, **(server.application_revisions or {})}.items():
@@ -353,13 +338,14 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
         ready, total = condition_text.ready_count(site), sum(site.counts.values())
-        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  {ready} of {total}"
+        yield (
+            f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  "
+            f"{ready} of {total}"
+        )
         yield from _server_tree_lines(console, site.servers, "   " if last else "│  ")
 
 
-def _server_tree_lines(
-    console: session.Session, servers: Sequence[base.ServerView], before: str
-) -> Iterator[str]:
+def _server_tree_lines(console: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         details = map(

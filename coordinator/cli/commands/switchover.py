@@ -31,7 +31,10 @@ POLL_S = 0.5
     "--to",
     single=True,
     metavar="ROLE",
-    help="Activate the standby that has this role name or runs on this server. By default, the command activates the synced standby with the lowest `order` value.",
+    help=(
+        "Activate the standby that has this role name or runs on this server. By default, the command activates the "
+        "synced standby with the lowest `order` value."
+    ),
     shell_complete=completion.roles,
 )
 @options.selector_option(
@@ -41,8 +44,11 @@ POLL_S = 0.5
     help="Look for GROUP and ROLE among the short names at this site.",
     shell_complete=completion.sites,
 )
-@click.option("--force", is_flag=True,
-              help="Switch over even if data may be lost. If the active instance is unreachable, assume that it has stopped.")  # fmt: skip
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Switch over even if data may be lost. If the active instance is unreachable, assume that it has stopped.",
+)
 @click.option("--timeout", type=options.Duration(), default="2m", show_default=True,
               help="Stop waiting for the standby to become active after this time.")  # fmt: skip
 @options.yes
@@ -150,10 +156,6 @@ def _poll_standby(client: api_client.Client, accepted: programs.Switching) -> tu
             raise
         return "unknown", error.message
     if view.failure:
-        raise errors.RefusedError(
-            view.failure, hint="repair the replication between the two servers, and try again"
-        )
-    states = (
-        one.does for one in view.instances if (one.role, one.server) == (accepted.to, accepted.to_server)
-    )
+        raise errors.RefusedError(view.failure, hint="repair the replication between the two servers, and try again")
+    states = (one.does for one in view.instances if (one.role, one.server) == (accepted.to, accepted.to_server))
     return next(states, "gone"), view.waits

@@ -51,7 +51,8 @@ def upgrade() -> None:
 
 
 # fmt: off
-_SKIP_FROZEN = rollout_options.option("skip_frozen", "Proceed although a site is frozen. That site follows after the thaw.")
+_SKIP_FROZEN = rollout_options.option("skip_frozen",
+"Proceed although a site is frozen. That site follows after the thaw.")
 _COMMON = options.combine(
     options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
     printing.output_option("table", "json", "yaml"),
@@ -94,9 +95,7 @@ def _send_upgrade_request(
         plan_text.print_to_stderr(console, planned.plan_text, planned.left_out, "")
         early = planned.forecast and planned.forecast.early
         if early and not early.instead and as_scheduled:
-            console.message(
-                f"  hint: to follow the document's windows, run `tiercast upgrade {as_scheduled}`"
-            )
+            console.message(f"  hint: to follow the document's windows, run `tiercast upgrade {as_scheduled}`")
         action = "change the version of Tiercast on these servers"
         if request.get("refresh"):
             restart = "restart the programs of outdated worker processes"
@@ -111,9 +110,7 @@ def _change_options(given: dict[str, Any]) -> review.ChangeOptions:
     return msgspec.convert(given | {"if_revision": None, "allow_removals": None}, review.ChangeOptions)
 
 
-def _upload(
-    console: session.Session, client: api_client.Client, path: pathlib.Path
-) -> tuple[str, api_client.Answer]:
+def _upload(console: session.Session, client: api_client.Client, path: pathlib.Path) -> tuple[str, api_client.Answer]:
     """Upload the release in an archive or a folder, and return its version and the coordinator's response."""
     try:
         with tempfile.TemporaryDirectory(prefix="tiercast-") as folder:
@@ -195,11 +192,7 @@ def _send_deferred_request(
     if code in {exits.Exit.OK, exits.Exit.ABSENT, exits.Exit.TIMED_OUT}:
         current = fetch_upgrade_view(client)
         if current.refresh is not None and not current.revision:
-            own = {
-                name: value
-                for name, value in given.items()
-                if name not in {"stages", "by", "stage_s", "replace"}
-            }
+            own = {name: value for name, value in given.items() if name not in {"stages", "by", "stage_s", "replace"}}
             return _send_upgrade_request(console, client, {"refresh": True}, own, "") or code
     console.message("error: the replacement of the outdated worker processes has not been requested")
     console.message(
@@ -208,12 +201,8 @@ def _send_deferred_request(
     return code or exits.Exit.TIMED_OUT
 
 
-@upgrade.command(
-    epilog=options.examples("tiercast upgrade refresh", "tiercast upgrade refresh --window 22:00-05:00")
-)
-@rollout_options.option(
-    "window", "Restart the programs during this period, instead of in the document's windows."
-)
+@upgrade.command(epilog=options.examples("tiercast upgrade refresh", "tiercast upgrade refresh --window 22:00-05:00"))
+@rollout_options.option("window", "Restart the programs during this period, instead of in the document's windows.")
 @_SKIP_FROZEN
 @_COMMON
 def refresh(**given: Any) -> int:  # noqa: ANN401 as above
@@ -295,9 +284,7 @@ def status(form: str, *, every: bool) -> int:
     console.say(f"{subject if current.version else 'no upgrade has been made'}: {counts}")
     enrolled = (one for one in current.servers if every or one.state != upgrades.NOT_ENROLLED)
     listed = [
-        one
-        for one in enrolled
-        if every or not current.version or one.state != upgrades.CURRENT or one.old_workers
+        one for one in enrolled if every or not current.version or one.state != upgrades.CURRENT or one.old_workers
     ]
     if listed:
         console.say_coloured(printing.table(HEAD, [_row(server) for server in listed]))
@@ -311,9 +298,7 @@ def _state(server: upgrades.ServerRelease) -> str:
 
 
 def _row(server: upgrades.ServerRelease) -> tuple[str, ...]:
-    workers = [
-        f"{name.rpartition('@')[0] or name} ({version})" for name, version in server.old_workers.items()
-    ]
+    workers = [f"{name.rpartition('@')[0] or name} ({version})" for name, version in server.old_workers.items()]
     return (
         server.server,
         _state(server),
@@ -330,16 +315,21 @@ def _next_steps(current: upgrades.UpgradeView) -> list[str]:
         lines.append("to see what the upgrade waits for, run `tiercast rollout`")
     if any(server.state == upgrades.FAILED for server in current.servers):
         lines.append(
-            "to undo the upgrade, run `tiercast upgrade rollback`; to try again on one server, run `tiercast server retry` there"
+            "to undo the upgrade, run `tiercast upgrade rollback`; to try again on one server, run "
+            "`tiercast server retry` there"
         )
     if unmanaged := [server.server for server in current.servers if server.state == upgrades.UNMANAGED]:
         lines.append(
-            f"to convert an unmanaged server, run on it the line that `tiercast token create --install --server {unmanaged[0]}` prints"
+            "to convert an unmanaged server, run on it the line that `tiercast token create --install --server "
+            f"{unmanaged[0]}` prints"
         )
     if any(server.old_workers for server in current.servers):
         lines.append(
             "old worker processes are being replaced, in the maintenance windows of their programs"
             if current.refresh
-            else "old worker processes keep their programs running; `tiercast upgrade refresh` restarts them in their windows"
+            else (
+                "old worker processes keep their programs running; `tiercast upgrade refresh` restarts "
+                "them in their windows"
+            )
         )
     return lines

@@ -14,9 +14,7 @@ from coordinator.support import redaction
 LINK = "/session/link"
 
 
-@click.command(
-    epilog=options.examples("tiercast web", "tiercast web --print", "tiercast web --ca tiercast-ca.pem")
-)
+@click.command(epilog=options.examples("tiercast web", "tiercast web --print", "tiercast web --ca tiercast-ca.pem"))
 @click.option(
     "--print",
     "alone",
@@ -27,7 +25,10 @@ LINK = "/session/link"
     "--ca",
     metavar="FILE",
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="Write the system's CA certificate to FILE instead of opening the web UI. You can then import the certificate into a browser.",
+    help=(
+        "Write the system's CA certificate to FILE instead of opening the web UI. You can then import the certificate "
+        "into a browser."
+    ),
 )
 @options.system
 def web(ca: pathlib.Path | None, *, alone: bool) -> int:

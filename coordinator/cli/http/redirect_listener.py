@@ -13,9 +13,7 @@ from collections.abc import Callable, Iterator
 from coordinator.apitypes import sso
 
 POLL_S = 0.05  # how long stopping the listener may take
-_RECEIVED = (
-    "Tiercast has received the response of the identity provider. Close this tab and return to your terminal."
-)
+_RECEIVED = "Tiercast has received the response of the identity provider. Close this tab and return to your terminal."
 _UNKNOWN = "This address does not belong to the login that is in progress."
 
 

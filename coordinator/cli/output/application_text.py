@@ -24,9 +24,7 @@ class _Row(NamedTuple):
     revisions: str
 
 
-def table(
-    console: session.Session, application: applications.Application, *, wide: bool = False
-) -> list[str]:
+def table(console: session.Session, application: applications.Application, *, wide: bool = False) -> list[str]:
     """Format one row for each group of sites that run the same, and have the same state and the same wait. With
     `wide`, list every site, and separate the sites by their revisions too.
     """
@@ -65,9 +63,7 @@ def _format_next(application: applications.Application, site: applications.Site)
     active version.
     """
     awaited = {
-        one.revision: releases.format_name(one)
-        for one in application.releases
-        if site.site in one.sites.waiting
+        one.revision: releases.format_name(one) for one in application.releases if site.site in one.sites.waiting
     }
     awaited |= {
         one.first_revision or one.revision: _format_version(one, with_message=True)
@@ -77,14 +73,10 @@ def _format_next(application: applications.Application, site: applications.Site)
     if awaited or not site.waits_for or min(site.revisions, default=0) >= application.revision:
         return ", ".join(awaited[revision] for revision in sorted(awaited))
     active = (one for one in application.versions if one.revision == application.revision)
-    return _format_version(
-        next(active, applications.Version(revision=application.revision)), with_message=True
-    )
+    return _format_version(next(active, applications.Version(revision=application.revision)), with_message=True)
 
 
-def _format_running(
-    application: applications.Application, site: applications.Site, *, with_values: bool
-) -> str:
+def _format_running(application: applications.Application, site: applications.Site, *, with_values: bool) -> str:
     """Return a text such as `shop/1 (pinned)`, or `revision 5 (new prices)` if the site's roles have no artifacts."""
     if site.artifacts is not None:
         parts, notes = list(site.artifacts), ["pinned"] if site.pins else []
@@ -114,6 +106,4 @@ def _format_version(version: applications.Version, *, with_message: bool) -> str
     revision, message = version.first_revision or version.revision, version.message if with_message else ""
     if not revision:
         return "a revision older than the history"
-    return f"revision {revision}" + (
-        f" ({wording.shorten(message, releases.MESSAGE_CHARACTERS)})" if message else ""
-    )
+    return f"revision {revision}" + (f" ({wording.shorten(message, releases.MESSAGE_CHARACTERS)})" if message else "")

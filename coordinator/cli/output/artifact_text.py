@@ -48,9 +48,7 @@ def versions(counts: artifacts.Versions) -> str:
 
 
 def _format_counts(counts: Mapping[str, int], *, name_states: bool = False) -> str:
-    states = sorted(
-        counts, key=lambda state: (_ORDER.index(state) if state in _ORDER else len(_ORDER), state)
-    )
+    states = sorted(counts, key=lambda state: (_ORDER.index(state) if state in _ORDER else len(_ORDER), state))
     return ", ".join(
         wording.count(counts[state], "role")
         if state == artifacts.RUNNING and not name_states

@@ -19,9 +19,7 @@ def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) ->
         is_online = view.linked
     else:
         is_online = not set(view.counts) <= {*states.OFFLINE, "maintenance"} or not view.counts
-    return conditions.from_state(view.sync)._replace(
-        presence=conditions.ONLINE if is_online else conditions.OFFLINE
-    )
+    return conditions.from_state(view.sync)._replace(presence=conditions.ONLINE if is_online else conditions.OFFLINE)
 
 
 def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tuple[str, str, str]:

@@ -33,9 +33,7 @@ class ForbiddenError(InvalidError):
     code = "refused"
 
     def _summary(self, items: Sequence[findings.Finding]) -> str:
-        return (
-            f"refused by {', '.join(dict.fromkeys(finding.rule for finding in items))}; nothing was changed"
-        )
+        return f"refused by {', '.join(dict.fromkeys(finding.rule for finding in items))}; nothing was changed"
 
 
 def lines(items: Sequence[findings.Finding], texts: Mapping[str, str]) -> str:

@@ -17,5 +17,8 @@ def page(view: migration.MigrationView, wall_s: float) -> Iterator[str]:
     if view.stranded:
         yield f"  may be unable to reconnect: {', '.join(view.stranded)}"
     if view.outdated:
-        yield f"  these join tokens or CLI contexts {'need' if view.state in {'done', 'cancelled'} else 'will need'} a new address:"
+        yield (
+            "  these join tokens or CLI contexts "
+            f"{'need' if view.state in {'done', 'cancelled'} else 'will need'} a new address:"
+        )
     yield from (f"    {item}" for item in view.outdated)

@@ -106,9 +106,7 @@ def _wrap(text: str, width: int) -> list[str]:
 def colour_column(console: session.Session, lines: Sequence[str], column: int) -> list[str]:
     """Colour the states in one column of a table without changing the alignment."""
     head = lines[0]
-    starts = [0] + [
-        index for index in range(2, len(head)) if head[index] != " " and head[index - 2 : index] == GAP
-    ]
+    starts = [0] + [index for index in range(2, len(head)) if head[index] != " " and head[index - 2 : index] == GAP]
     if column >= len(starts):
         return list(lines)
     start = starts[column]

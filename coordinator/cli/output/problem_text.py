@@ -30,9 +30,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
         )
         for one in shown
     ]
-    more = wording.and_more(
-        len(listed) - len(shown) + view.problems_count - len(view.problems or ()), "problem"
-    )
+    more = wording.and_more(len(listed) - len(shown) + view.problems_count - len(view.problems or ()), "problem")
     hint = "tiercast status --site SITE" if every else "tiercast status -o wide"
     return [
         *printing.colour_column(console, printing.table(head, rows), 0),

@@ -31,9 +31,7 @@ def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator
         problem = ": ".join(part for part in (state.code, state.detail) if part)
         health, detail = state_of(state), "; ".join(filter(None, (problem, failed_run(state))))
     health = health if view.enabled else "disabled"
-    yield f"{session.clean(view.role)}  {console.coloured(health)}" + (
-        f"  {session.clean(detail)}" if detail else ""
-    )
+    yield f"{session.clean(view.role)}  {console.coloured(health)}" + (f"  {session.clean(detail)}" if detail else "")
     facts = {
         "type": view.type,
         "server": f"{view.server} ({view.site})" if view.server else "-",
@@ -50,9 +48,7 @@ def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator
     if view.instances:
         facts["peers"] = ", ".join(f"{one.role} on {one.server} {one.does}" for one in view.instances)
     if view.group is not None:
-        facts["group"] = f"{view.group.group}: {view.group.label}" + (
-            view.group.reason and f" ({view.group.reason})"
-        )
+        facts["group"] = f"{view.group.group}: {view.group.label}" + (view.group.reason and f" ({view.group.reason})")
         facts["voters"] = view.group.voter_names
     if view.waits and (view.group is None or view.waits != view.group.reason):
         facts["waits"] = view.waits
@@ -61,8 +57,7 @@ def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator
         yield ""
         yield "last runs:"
         yield from (
-            f"  {printing.format_time(run.started)}  {_format_job_run(console, run)}"
-            for run in view.runs[:SHOWN]
+            f"  {printing.format_time(run.started)}  {_format_job_run(console, run)}" for run in view.runs[:SHOWN]
         )
     if view.exits:
         yield ""
@@ -75,11 +70,7 @@ def describe(console: session.Session, view: programs.RoleDescribed) -> Iterator
 def _job_facts(job: jobs.JobRow) -> dict[str, str]:
     facts = {
         "schedule": job.schedule or "on request",
-        "success": printing.format_time(job.last_success)
-        if job.last_success
-        else "never"
-        if job.reported
-        else "",
+        "success": printing.format_time(job.last_success) if job.last_success else "never" if job.reported else "",
         "next run": printing.format_time(job.next_run) if job.next_run else "",
         "queued": ", ".join(f"by {run.author} until {printing.format_time(run.until)}" for run in job.queued),
     }

@@ -67,8 +67,8 @@ def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", opt
     """
     if waits_for_windows(view):
         return (
-            f"the servers restart as scheduled; to start the waiting changes now at every site, run `tiercast rollout resume{option} --now`; "
-            "to start a change now, only where it applies, apply it with --urgent"
+            "the servers restart as scheduled; to start the waiting changes now at every site, run `tiercast rollout "
+            f"resume{option} --now`; to start a change now, only where it applies, apply it with --urgent"
         )
     if view.state != "failed" or not view.blocking:
         return ""
@@ -100,9 +100,7 @@ def _format_blockers(view: base.RolloutView, limit: int) -> str:
     """Format up to `limit` of the reachable servers that are not ready, and say how many more there are. That
     number comes from the rollout's counts, because the API lists only some of the servers.
     """
-    return wording.listing(
-        map(format_blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
-    )
+    return wording.listing(map(format_blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; ")
 
 
 def _format_interrupted(view: base.RolloutView) -> str:

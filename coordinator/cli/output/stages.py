@@ -16,9 +16,7 @@ def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
     subject = f"rollout of {rollouts.format_rollout_name(view.version.revision, view.first_revision)}"
     subject += f" for {wording.listing(view.applications)}" if view.applications else ""
-    position = (
-        f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
-    )
+    position = f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
     if (steps := view.migration) is not None:
         subject = f"migration {steps.id}" + (f" back to revision {view.base.revision}" if steps.back else "")
         position = f", {steps.done} of {wording.count(steps.total, 'step')} taken{position}"
@@ -30,14 +28,10 @@ def headline(view: stages.StagesView) -> str:
 def progress(view: stages.StagesView) -> str:
     """Return the line that shows a rollout's progress while a command waits for the rollout."""
     stage = view.stages[view.stage - 1]
-    counted = (
-        [stage] if stage.ready < stage.servers else view.stages[: view.stage]
-    )  # an earlier stage may be the cause
+    counted = [stage] if stage.ready < stage.servers else view.stages[: view.stage]  # an earlier stage may be the cause
     ready, total = sum(one.ready for one in counted), sum(one.servers for one in counted)
     line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {ready}/{total} servers ready"
-    return "; ".join(
-        filter(None, (line, _reason(view), wording.listing(_downloads(view), 1, separator="; ")))
-    )
+    return "; ".join(filter(None, (line, _reason(view), wording.listing(_downloads(view), 1, separator="; "))))
 
 
 def _reason(view: stages.StagesView) -> str:
@@ -101,9 +95,7 @@ def next_steps_hint(view: stages.StagesView) -> str:
     action.
     """
     own = releases.app_option_text(view.applications)
-    which = own or (
-        f" --revision {view.first_revision or view.version.revision}" if view.applications else ""
-    )
+    which = own or (f" --revision {view.first_revision or view.version.revision}" if view.applications else "")
     if view.outcome == "failed":
         return f"see the causes with `tiercast status{own}`, or undo the change with `tiercast rollout abort{which}`"
     if view.hint or view.state not in {"stopped", "paused"}:

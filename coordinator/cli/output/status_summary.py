@@ -32,9 +32,7 @@ def overall_state(view: base.StatusView) -> tuple[str, str]:
     if active is None:
         return "", ""
     counted = [one for one in (active, staged) if one is not None]
-    ready, reachable, total = (
-        sum(getattr(one, name) for one in counted) for name in ("ready", "reachable", "asked")
-    )
+    ready, reachable, total = (sum(getattr(one, name) for one in counted) for name in ("ready", "reachable", "asked"))
     waiting, planned = (
         sum(site.waiting for site in view.sites),
         sum(site.not_installed for site in view.sites),
@@ -45,7 +43,10 @@ def overall_state(view: base.StatusView) -> tuple[str, str]:
     counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
     has_failed = active.state == "failed" or has_failed_server(view)
     if staged is not None and staged.asked:
-        assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.first_revision or staged.version.revision}"
+        assigned = (
+            f"{wording.count(staged.asked, 'server')} assigned revision "
+            f"{staged.first_revision or staged.version.revision}"
+        )
         return "failed" if active.state == "failed" else f"rollout {staged.state}", f"{counts}; {assigned}"
     if has_failed:
         return "failed", counts
@@ -143,9 +144,7 @@ def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
 
 
 def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Blocking:
-    reason = (
-        f"revision {following.first_revision or following.version.revision}{one.reason and f': {one.reason}'}"
-    )
+    reason = f"revision {following.first_revision or following.version.revision}{one.reason and f': {one.reason}'}"
     return msgspec.structs.replace(one, reason=reason)
 
 
@@ -169,14 +168,17 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     yield from _pending_restart_lines(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
-            f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
-            for name, number in view.programs.items()
+            f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}" for name, number in view.programs.items()
         ]
         yield f"Tiercast versions: {wording.listing(version_counts)}; see `tiercast servers -o wide`"
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
         first = view.next_revision.first_revision if view.next_revision else 0
-        yield f"staged rollout of {rollouts.format_rollout_name(view.staged, first, wide=every)}{_format_stage_progress(view.next_revision)}{hint}"
+        yield (
+            "staged rollout of "
+            f"{rollouts.format_rollout_name(view.staged, first, wide=every)}"
+            f"{_format_stage_progress(view.next_revision)}{hint}"
+        )
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:
@@ -204,17 +206,11 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
 def _omitted_site_lines(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if len(view.sites) > SITES_SHOWN and not every:
         for title, is_converged in (("converged", True), ("ready, with a scheduled change", False)):
-            sites = [
-                one for one in view.sites if _is_ready(one) and (one.sync == "converged") is is_converged
-            ]
+            sites = [one for one in view.sites if _is_ready(one) and (one.sync == "converged") is is_converged]
             if sites:
                 count = sum(sum(site.counts.values()) for site in sites)
                 yield f"{title}: {printing.count(len(sites), 'site')}, {printing.count(count, 'server')}"
-    planned = [
-        site.site
-        for site in view.sites
-        if is_site_offline(site) and site.presence == conditions.NOT_INSTALLED
-    ]
+    planned = [site.site for site in view.sites if is_site_offline(site) and site.presence == conditions.NOT_INSTALLED]
     if offline_sites := [
         site for site in view.sites if is_site_offline(site) and site.presence != conditions.NOT_INSTALLED
     ]:
@@ -230,7 +226,10 @@ def _pending_restart_lines(sites: Iterable[base.SiteView], *, every: bool) -> It
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
     if not every and len(lines) > NAMED:
-        yield f"{wording.and_more(len(lines) - NAMED, 'offline site')} with a pending restart; see `tiercast status --not-converged`"
+        yield (
+            f"{wording.and_more(len(lines) - NAMED, 'offline site')} with a pending restart; see `tiercast status "
+            "--not-converged`"
+        )
 
 
 def _format_stage_progress(following: base.NextRevision | None) -> str:
@@ -254,7 +253,10 @@ def _recovery_notes(view: base.StatusView) -> Iterator[str]:
     if view.newer_sites:
         yield f"{newer_sites(view.newer_sites)}; run `tiercast recovery adopt` or `tiercast recovery overwrite`"
     if view.lacks_source:
-        yield "source files that the coordinator lacks: those of the active revision; apply your whole document while no release is staged"
+        yield (
+            "source files that the coordinator lacks: those of the active revision; apply your whole document while "
+            "no release is staged"
+        )
     if view.lost_secrets:
         yield f"secrets that must be set again: {', '.join(view.lost_secrets)}; run `tiercast secret put NAME`"
     if view.missing_artifacts:
@@ -274,9 +276,7 @@ def _standby_group_lines(view: base.StatusView, *, every: bool) -> Iterator[str]
     for group in shown:
         yield f"group {group.group}: {group.summary}"
     if len(shown) < sum(view.group_counts.values()):
-        counts = (
-            (group_states.Group("", state).label, number) for state, number in view.group_counts.items()
-        )
+        counts = ((group_states.Group("", state).label, number) for state, number in view.group_counts.items())
         listed = ", ".join(f"{label}: {number}" for label, number in counts)
         yield f"standby groups: {listed}; see `tiercast status -o wide`"
 
@@ -306,10 +306,11 @@ _LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `ti
 def _compatibility_notes(view: base.StatusView) -> Iterator[str]:
     if view.old_workers:
         servers = wording.count(view.old_workers_count, "server")
-        named = (
-            wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
+        named = wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
+        yield (
+            f"worker processes of an older version run on {named}; `tiercast upgrade refresh` restarts "
+            "them with their programs"
         )
-        yield f"worker processes of an older version run on {named}; `tiercast upgrade refresh` restarts them with their programs"
     for mode in view.compatibility_modes or filter(None, [view.compatibility]):
         yield f"compatibility mode {mode} is on; {_LEAVING.get(mode, _LEAVING_0_2)}"
 
@@ -329,15 +330,12 @@ def omitted_servers_line(view: base.StatusView) -> str:
     An account that is limited to some sites receives no table of servers. For such an account, the line suggests
     `tiercast status --not-converged` instead.
     """
-    if view.rollout is None and any(
-        site.sync != "converged" and not is_site_offline(site) for site in view.sites
-    ):
-        return "to list the servers that have not converged, with the reasons, run `tiercast status --not-converged`"  # a limited account
+    if view.rollout is None and any(site.sync != "converged" and not is_site_offline(site) for site in view.sites):
+        # a limited account
+        return "to list the servers that have not converged, with the reasons, run `tiercast status --not-converged`"
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
-    offline_count = (
-        sum(sum(site.counts.values()) for site in view.sites if is_site_offline(site)) if late else 0
-    )
+    offline_count = sum(sum(site.counts.values()) for site in view.sites if is_site_offline(site)) if late else 0
     explained = len(problem_text.explained_servers(view))
     more = late - offline_count - explained + view.remarked_count - len(server_rows(view))
     return f"{wording.and_more(more)}; see `tiercast status --not-converged`" if more > 0 else ""

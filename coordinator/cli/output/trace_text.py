@@ -28,9 +28,7 @@ def lines(console: session.Session, view: traces.TraceView) -> list[str]:
     site.
     """
     head = f"revision {view.version.revision}  {console.coloured(view.state)} after {_ms(view.total_ms)}"
-    steps = [
-        (step.tier, step.name, _WORDS.get(step.what, step.what), _ms(step.took_ms)) for step in view.critical
-    ]
+    steps = [(step.tier, step.name, _WORDS.get(step.what, step.what), _ms(step.took_ms)) for step in view.critical]
     rows = [
         (site.site, f"{site.ready} of {site.servers}", _ms(site.first_ms), _ms(site.last_ms), site.slowest)
         for site in view.sites[:SITES]
@@ -84,9 +82,7 @@ def _spans(view: traces.TraceView) -> Iterator[dict[str, Any]]:
             "endTimeUnixNano": str(round((start_ms + took_ms) * 1e6)),
         }
 
-    def laid(
-        steps: Sequence[traces.Step], above: str, start_ms: float, *name: str
-    ) -> Iterator[dict[str, Any]]:
+    def laid(steps: Sequence[traces.Step], above: str, start_ms: float, *name: str) -> Iterator[dict[str, Any]]:
         for step in steps:
             yield span((*name, step.tier, step.name, step.what), above, start_ms, step.took_ms)
             start_ms += step.took_ms

@@ -27,7 +27,8 @@ from .exceptions import (
 )
 
 __all__ = [
-    "Local", "Item", "Event", "LocalWrite", "Service", "TiercastError", "NoSpaceError", "NotAllowedError", "TooLargeError",
+    "Local", "Item", "Event", "LocalWrite", "Service", "TiercastError", "NoSpaceError", "NotAllowedError",
+    "TooLargeError",
     "ConflictError", "UnknownOutcomeError", "UnreachableError", "UsageError",
 ]  # fmt: skip
 
@@ -121,9 +122,7 @@ class Local:
 
     def read(self, key: str, *, prefix: bool = False) -> LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
-        keys = json.loads(
-            runtimes.run(agent.read(runtimes.BLOCKING, self.path, _validate_key(key), prefix=prefix))
-        )
+        keys = json.loads(runtimes.run(agent.read(runtimes.BLOCKING, self.path, _validate_key(key), prefix=prefix)))
         items = tuple(map(_item, keys.get("items", ())))
         return LocalKeys(keys["generation"], keys["revision"], keys["age_s"], items)
 
@@ -140,7 +139,9 @@ class Local:
         return _parse_services(runtimes.run(agent.services(runtimes.BLOCKING, self.path, template)))
 
     def watch_services(self, template: str = "") -> Iterator[ServiceList]:
-        """Yield the result of `services` at once and after each change. The watch survives a restart of the server agent."""
+        """Yield the result of `services` at once and after each change. The watch survives a restart of the server
+        agent.
+        """
         return map(_parse_services, agent.watch_services(self.path, template))
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
@@ -160,8 +161,9 @@ class Local:
         id: str | None = None,  # noqa: A002 as in the result
         retry: float = agent.DEFAULT_RETRY_S,
     ) -> LocalWrite:
-        """Append an entry to an outbox, unless an earlier call with the same `id` has. The call waits for a server agent
-        that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if the outbox is full.
+        """Append an entry to an outbox, unless an earlier call with the same `id` has. The call waits for a server
+        agent that is restarting or, with `retry`, that many seconds even for a stopped one. Raises `NoSpaceError` if
+        the outbox is full.
         """
         sending = agent.Sending(runtimes.BLOCKING, self.path, wait, retry)
         return _parse_write(runtimes.run(sending.send(_validate_key(prefix), value, id)))
@@ -228,9 +230,7 @@ def _to_local_write(written: Mapping[str, Any]) -> LocalWrite:
 def _parse_changes(line: bytes) -> LocalChanges:
     batch = json.loads(line)
     events = tuple(Event(event["type"], _item(event["item"])) for event in batch.get("events", ()))
-    return LocalChanges(
-        batch["generation"], batch["revision"], batch["age_s"], events, batch.get("reset", False)
-    )
+    return LocalChanges(batch["generation"], batch["revision"], batch["age_s"], events, batch.get("reset", False))
 
 
 def __getattr__(name: str) -> NoReturn:

@@ -30,7 +30,9 @@ _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()
 
 
 class _DefaultRetry(float):
-    """The released default of `retry`. Unlike a number that the caller passes, it applies only to a restarting agent."""
+    """The released default of `retry`. Unlike a number that the caller passes, it applies only to a
+    restarting agent.
+    """
 
 
 DEFAULT_RETRY_S = _DefaultRetry(RESTART_S)
@@ -52,12 +54,18 @@ def unreachable(place: str, error: OSError) -> exceptions.TiercastError:
     if isinstance(error, PermissionError):
         return exceptions.NotAllowedError(
             f"this user may not open the server agent's socket {place}",
-            hint="run as root or as the server agent's user; to let a role's program read keys, add their prefixes to the role's `keys` parameter",
+            hint=(
+                "run as root or as the server agent's user; to let a role's program read keys, add their prefixes to "
+                "the role's `keys` parameter"
+            ),
         )
     cause = os.strerror(error.errno).lower() if error.errno else "the socket's path is not usable"
     return exceptions.UnreachableError(
         f"cannot reach the server agent at {place} ({'timed out' if isinstance(error, TimeoutError) else cause})",
-        hint="check that --dir names the server's directory; if the server is not running, start it with `tiercast server run`",
+        hint=(
+            "check that --dir names the server's directory; if the server is not running, start it "
+            "with `tiercast server run`"
+        ),
     )
 
 
@@ -118,11 +126,7 @@ class Exchange:
 
     def is_reusable(self) -> bool:
         """Return whether the last response is recent, and the agent has not closed the connection since."""
-        if (
-            self._socket is not None
-            and time.monotonic() < self._answered_at + _REUSE_S
-            and not self.is_foreign()
-        ):
+        if self._socket is not None and time.monotonic() < self._answered_at + _REUSE_S and not self.is_foreign():
             try:
                 self._socket.recv(1)
             except OSError as error:
@@ -224,9 +228,7 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
     Raises `UnknownOutcomeError` if the agent has not responded. After any other `TiercastError`, nothing was written.
     """
     exchange = (
-        _take_idle_exchange(runtime, place)
-        if "keep" in request
-        else Exchange(runtime, place, RESPONSE_S + wait_s)
+        _take_idle_exchange(runtime, place) if "keep" in request else Exchange(runtime, place, RESPONSE_S + wait_s)
     )
     with contextlib.ExitStack() as closing:
         closing.callback(exchange.close)
@@ -238,7 +240,10 @@ async def write(runtime: runtimes.Runtime, place: str, request: Mapping[str, obj
                 raise
             raise exceptions.UnknownOutcomeError(
                 f"the server agent has not confirmed the write: {error.message}",
-                hint="the write may have been stored; if you repeat it, an outbox entry without its own ID may exist twice",
+                hint=(
+                    "the write may have been stored; if you repeat it, an outbox entry without its own "
+                    "ID may exist twice"
+                ),
             ) from error
         with contextlib.suppress(exceptions.UnreachableError):  # the write is on disk in any case
             line = await exchange.line() if wait_s else line
@@ -298,8 +303,8 @@ class Sending:
         *,
         keep: bool = True,
     ) -> None:
-        """`retry_s` is how long to wait for an agent. With None or the default, only a restarting agent is waited for. With `keep`,
-        the connection stays open for the next entry.
+        """`retry_s` is how long to wait for an agent. With None or the default, only a restarting agent is waited for.
+        With `keep`, the connection stays open for the next entry.
         """
         self._keep = {"keep": True} if keep and not wait_s else {}
         self._runtime, self._socket_path, self._wait_s, self._retry_s = runtime, place, wait_s, retry_s
@@ -312,9 +317,7 @@ class Sending:
         if sender_id is not None:
             _check_id(sender_id)
         request = write_request("send", prefix, value, self._wait_s)
-        line = await self._append(
-            request, {"id": sender_id} if sender_id else {"request": os.urandom(16).hex()}
-        )
+        line = await self._append(request, {"id": sender_id} if sender_id else {"request": os.urandom(16).hex()})
         return await self._await_commit(line) if self._wait_s else line
 
     async def send_many(self, prefix: str, entries: Mapping[str, str | bytes]) -> list[bytes]:
@@ -337,9 +340,7 @@ class Sending:
                     self._wait_s,
                 )
             except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
-                unknown_outcome = (
-                    error if isinstance(error, exceptions.UnknownOutcomeError) else unknown_outcome
-                )
+                unknown_outcome = error if isinstance(error, exceptions.UnknownOutcomeError) else unknown_outcome
                 if not self._may_retry(time.monotonic() - started) or (unknown_outcome and not origin):
                     raise (unknown_outcome or error) from error.__cause__
             except exceptions.TiercastError as error:
@@ -364,14 +365,16 @@ class Sending:
             await self._runtime.sleep(_RESEND_S)
             request = {"write": "send", "key": written["key"], "stored": True, "wait_s": left_s}
             with contextlib.suppress(exceptions.TiercastError):  # the entry is on disk in any case
-                written["committed"] = json.loads(
-                    await write(self._runtime, self._socket_path, request, left_s)
-                )["committed"]
+                written["committed"] = json.loads(await write(self._runtime, self._socket_path, request, left_s))[
+                    "committed"
+                ]
         return json.dumps(written).encode()
 
 
 class Watch:
-    """Follows published keys or services. Once the agent has responded, the watch reconnects whenever the agent restarts."""
+    """Follows published keys or services. Once the agent has responded, the watch reconnects whenever the agent
+    restarts.
+    """
 
     def __init__(self, runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool) -> None:
         self._runtime, self._socket_path = runtime, place

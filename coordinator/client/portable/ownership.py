@@ -16,9 +16,7 @@ from typing import TypeVar
 _Socket = TypeVar("_Socket", bound=socket.socket)
 
 _forks = [0]
-_sockets: weakref.WeakKeyDictionary[socket.socket, tuple[object, tuple[int, int]]] = (
-    weakref.WeakKeyDictionary()
-)
+_sockets: weakref.WeakKeyDictionary[socket.socket, tuple[object, tuple[int, int]]] = weakref.WeakKeyDictionary()
 """The process that opened each socket, and the file that the socket's descriptor referred to."""
 
 

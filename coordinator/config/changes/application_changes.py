@@ -16,9 +16,7 @@ def _application_by_template(*documents: model.Document) -> Mapping[str, str]:
     result: dict[str, str] = {}
     for document in documents:
         result |= dict.fromkeys(document.templates, applications.DEFAULT)
-        result |= {
-            template: name for name, one in document.applications.items() for template in one.templates
-        }
+        result |= {template: name for name, one in document.applications.items() for template in one.templates}
     return result
 
 
@@ -38,14 +36,10 @@ def restrict_difference(
     return msgspec.structs.replace(difference, roles=roles, servers=servers)
 
 
-def affected_applications(
-    difference: diff.Difference, old: model.Document, new: model.Document
-) -> frozenset[str]:
+def affected_applications(difference: diff.Difference, old: model.Document, new: model.Document) -> frozenset[str]:
     """Return the applications that a change from `old` to `new` concerns. There is always at least one."""
     owners = _application_by_template(old, new)
-    found = {
-        owners.get(template, applications.DEFAULT) for template in {one.template for one in difference.roles}
-    }
+    found = {owners.get(template, applications.DEFAULT) for template in {one.template for one in difference.roles}}
     found |= application_parts.changed_applications(old, new)
     if difference.servers or not found:
         found.add(applications.DEFAULT)

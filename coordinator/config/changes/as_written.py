@@ -14,15 +14,13 @@ from coordinator.config.changes import diff, renames
 
 _LABELS = "labels"
 _INTERNAL = f"{_LABELS}.tiercast."
-_SECTIONS = {
-    label: label.removeprefix("tiercast.") for label in (rollout_settings.ROLLOUT_LABEL, receivers.LABEL)
-}
+_SECTIONS = {label: label.removeprefix("tiercast.") for label in (rollout_settings.ROLLOUT_LABEL, receivers.LABEL)}
 
 
 def without_internal_labels(stored: diff.Difference) -> diff.Difference:
     """Return a difference without internal labels. A changed `rollout` or `notify` section becomes a changed setting,
-    and a rename becomes one change. The compiler chooses the `schema` of a stored document by the features that it uses,
-    so that setting is left out beside another change.
+    and a rename becomes one change. The compiler chooses the `schema` of a stored document by the features that it
+    uses, so that setting is left out beside another change.
     """
     stored = renames.merge_renames(stored)
     others = tuple(change for change in stored.settings if change.path != "schema")
@@ -60,9 +58,7 @@ def _items(items: Sequence[diff.SiteOrServerChange]) -> tuple[diff.SiteOrServerC
 def _changes(changes: Sequence[diff.Change]) -> Iterator[diff.Change]:
     for change in changes:
         is_whole = change.path == _LABELS  # the first label was added, or the last one removed
-        for one in (
-            diff.changed_values(change.old or {}, change.new or {}, _LABELS) if is_whole else (change,)
-        ):
+        for one in diff.changed_values(change.old or {}, change.new or {}, _LABELS) if is_whole else (change,):
             yield diff.Change(one.path.removeprefix(_INTERNAL), one.old, one.new)
 
 
@@ -74,9 +70,7 @@ def _section(values: Sequence[Any]) -> Mapping[str, Any]:
     return {}
 
 
-def _without_section(
-    sites: Sequence[diff.SiteOrServerChange], name: str
-) -> Iterator[diff.SiteOrServerChange]:
+def _without_section(sites: Sequence[diff.SiteOrServerChange], name: str) -> Iterator[diff.SiteOrServerChange]:
     for site in sites:
         changes = tuple(change for change in site.changes if change.path != name)
         if changes or not site.changes:

@@ -55,9 +55,7 @@ def _system_parts(difference: diff.Difference) -> Iterator[str]:
                 )
     groups: dict[tuple[str, str, str], list[names.RoleName]] = {}
     for change in difference.roles:
-        groups.setdefault((change.action, change.template, _changed_paths_suffix(change)), []).append(
-            change.role
-        )
+        groups.setdefault((change.action, change.template, _changed_paths_suffix(change)), []).append(change.role)
     for (action, template, paths), roles in groups.items():
         count = "1 role" if len(roles) == 1 else f"{len(roles)} roles"
         subject = f"{template} ({count})" if template else roles[0] if len(roles) == 1 else count
@@ -87,9 +85,7 @@ def _action_on_server(change: diff.RoleChange, server: names.ServerName) -> diff
         return change.action
     if all(one.server != server for one in change.old_locations):
         return diff.RoleAction.START
-    return (
-        change.action if any(one.server == server for one in change.new_locations) else diff.RoleAction.STOP
-    )
+    return change.action if any(one.server == server for one in change.new_locations) else diff.RoleAction.STOP
 
 
 def _changed_paths_suffix(change: diff.RoleChange) -> str:

@@ -54,14 +54,12 @@ def data_loss_obstacles(
     states: States | None = None,
     older: Collection[names.ServerName] = (),
 ) -> Iterator[_Obstacle]:
-    """Yield what endangers data in a change. The servers in `older` run a release that starts every revision unchecked."""
+    """Yield what endangers data in a change. The servers in `older` run a release that starts every
+    revision unchecked.
+    """
     changed = model.changed_names(rule_input.old.roles, rule_input.new.roles)
-    roles = (
-        one.roles[name] for name in changed for one in (rule_input.old, rule_input.new) if name in one.roles
-    )
-    if not any(
-        _has_data(rule_input, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)
-    ):
+    roles = (one.roles[name] for name in changed for one in (rule_input.old, rule_input.new) if name in one.roles)
+    if not any(_has_data(rule_input, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)):
         return
     old, new = _running_user_roles(rule_input.old), _running_user_roles(rule_input.new)
     yield from _duplicate_identity_obstacles(rule_input.new)
@@ -97,9 +95,7 @@ def started_sets(old: expansion.Expanded, new: expansion.Expanded) -> list[list[
     if not any(map(identities.is_stateful, roles)):
         return []
     return [
-        one
-        for one in _new_sets(_running_user_roles(old), _running_user_roles(new))
-        if identities.is_stateful(one[0])
+        one for one in _new_sets(_running_user_roles(old), _running_user_roles(new)) if identities.is_stateful(one[0])
     ]
 
 
@@ -112,7 +108,9 @@ def instances_by_member(
 
 
 def describe_data_risk_on(server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> str:
-    """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty string."""
+    """Return what endangers the data on one server in a change that the coordinator has not planned, or an empty
+    string.
+    """
     rule_input, sets = _pair(old, new, {}), _running_user_roles(old).sets
     found = [
         (one.rule, one.message)
@@ -126,29 +124,29 @@ def describe_data_risk_on(server: names.ServerName, old: expansion.Expanded, new
         and identities.is_stateful(before)
         and not any(standby.role_of(new, _key(one)) for one in sets[_set_of(before)])
     ]
-    return next(
-        (f"{message} (rule {rule})" for rule, message in found if rule not in new.document.overrides), ""
-    )
+    return next((f"{message} (rule {rule})" for rule, message in found if rule not in new.document.overrides), "")
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield a warning for each standby set that is dissolved, or whose instances get another directory for their data."""
-    for standby_group in (
-        standby.groups_by_identity(old).values() if expansion.has_parameter(old, "standby") else ()
-    ):
+    """Yield a warning for each standby set that is dissolved, or whose instances get another directory for
+    their data.
+    """
+    for standby_group in standby.groups_by_identity(old).values() if expansion.has_parameter(old, "standby") else ():
         pairs = [(standby.role_of(old, one), standby.role_of(new, one)) for one in standby_group.instances]
         successors = [after for _before, after in pairs if after]
         if successors[1:] and _is_dissolved(old, [before for before, _after in pairs if before], successors):
-            yield f"{_format_roles(successors)} will no longer form a group, so each will accept writes to its own copy of the data"
+            yield (
+                f"{_format_roles(successors)} will no longer form a group, so each will accept writes "
+                "to its own copy of the data"
+            )
         for key in _DIRECTORIES:
             if moved := [
-                after
-                for before, after in pairs
-                if before and after and _changed_data_parameter(before, after) == key
+                after for before, after in pairs if before and after and _changed_data_parameter(before, after) == key
             ]:
                 yield (
-                    f"the `{key}` of {_format_roles(moved)} changes. An instance whose new directory is empty has no data until it has "
-                    "synced with the active instance, so change the standbys first, for example with `--stages 1,rest`"
+                    f"the `{key}` of {_format_roles(moved)} changes. An instance whose new directory is empty has no "
+                    "data until it has synced with the active instance, so change the standbys first, for example "
+                    "with `--stages 1,rest`"
                 )
 
 
@@ -175,14 +173,11 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
         _title(members)
         for members in final.sets.values()
         for running in [[_key(one) for one in members if _key(one) in after.roles]]
-        if len({_set_of(after.roles[one]) for one in running}) > 1
-        and any(one not in before.roles for one in running)
+        if len({_set_of(after.roles[one]) for one in running}) > 1 and any(one not in before.roles for one in running)
     ]
 
 
-def _pair(
-    old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
-) -> document_pair.ChangeRuleInput:
+def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> document_pair.ChangeRuleInput:
     places, renamed = (
         (topology.site_by_server(one.document) for one in (old, new)),
         identities.renamed_sites(old, new),
@@ -197,9 +192,7 @@ def _new_sets(old: _RunningUserRoles, new: _RunningUserRoles) -> list[list[_Role
 
 
 def _running_user_roles(expanded: expansion.Expanded) -> _RunningUserRoles:
-    running = (
-        one for kind, roles in expanded.by_type.items() if kind not in model.CORE_TYPES for one in roles
-    )
+    running = (one for kind, roles in expanded.by_type.items() if kind not in model.CORE_TYPES for one in roles)
     roles, sets = {_key(one): one for one in (*running, *expanded.seconds)}, collections.defaultdict(list)
     for placed in roles.values():
         sets[_set_of(placed)].append(placed)
@@ -244,8 +237,8 @@ def _merge_obstacles(old: _RunningUserRoles, new: _RunningUserRoles) -> Iterator
             yield _Obstacle(
                 "D14",
                 _title(members),
-                f"{_format_roles(running)} would form the group {_title(members)}, but they have not been replicating each other's data; "
-                "only one of them would stay active, and the data of the others would be replaced",
+                f"{_format_roles(running)} would form the group {_title(members)}, but they have not been replicating "
+                "each other's data; only one of them would stay active, and the data of the others would be replaced",
                 (
                     "set `enabled: false` for the roles whose data may be replaced, and apply",
                     "then apply this document; the role that kept running becomes the active instance",
@@ -268,7 +261,8 @@ def _split_obstacle(members: list[_Role], successors: list[_Role]) -> _Obstacle:
     return _Obstacle(
         "D14",
         _title(members),
-        f"{_format_roles(successors)} would no longer form the group {_title(members)}, so each would accept writes to its own copy of the data",
+        f"{_format_roles(successors)} would no longer form the group {_title(members)}, so each would accept writes "
+        "to its own copy of the data",
         (
             "remove all but one of these roles, or set `enabled: false` for them, and apply",
             "then apply this document if you want independent copies",
@@ -286,11 +280,12 @@ def _check_replaced(
     lost, known = members[0], {one.identity: one for one in members}
     for successors in fresh:
         if moved := [one for one in successors if one.identity in known]:
-            for placed in (
-                one for one in moved if one.name != known[one.identity].name
-            ):  # the others break rule D4
+            for placed in (one for one in moved if one.name != known[one.identity].name):  # the others break rule D4
                 before = known[placed.identity]
-                message = f"{before.name} would be renamed to {placed.name} and move from {before.server} to {placed.server} without its data"
+                message = (
+                    f"{before.name} would be renamed to {placed.name} and move from {before.server} to "
+                    f"{placed.server} without its data"
+                )
                 steps: change_rules.Steps = (
                     f"keep the role on {before.server} while you rename it, and apply",
                     "then apply this document",
@@ -326,12 +321,8 @@ def _resembles(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role
     if _has_same_name_or_set(old, new):
         return True
     assert old.site is not None
-    is_new_site = (
-        old.site not in rule_input.new.document.sites and new.site not in rule_input.old.document.sites
-    )
-    if rule_input.renamed.get(old.site, old.site) != new.site and not (
-        is_new_site and old.address == new.address
-    ):
+    is_new_site = old.site not in rule_input.new.document.sites and new.site not in rule_input.old.document.sites
+    if rule_input.renamed.get(old.site, old.site) != new.site and not (is_new_site and old.address == new.address):
         return False
     port = references.port(old.type, old.params)
     return (
@@ -350,16 +341,9 @@ def _is_declared_successor(rule_input: document_pair.ChangeRuleInput, old: _Role
     assert old.site is not None
     if rule_input.renamed.get(old.site, old.site) != new.site:
         # `--allow-removals` confirms that one site is closed, but cannot say which of several.
-        closed = (
-            rule_input.old.document.sites.keys()
-            - rule_input.new.document.sites.keys()
-            - rule_input.renamed.keys()
-        )
+        closed = rule_input.old.document.sites.keys() - rule_input.new.document.sites.keys() - rule_input.renamed.keys()
         servers = (one for site in closed for one in rule_input.old.document.structure.get(site, ()))
-        if (
-            sum(old.address in rule_input.old.document.servers[one].interfaces.values() for one in servers)
-            < 2
-        ):
+        if sum(old.address in rule_input.old.document.servers[one].interfaces.values() for one in servers) < 2:
             return False
     if not _shares_template(rule_input, old, new):
         return _program_parameters(old) == _program_parameters(new)
@@ -397,7 +381,10 @@ def _steps_to_declare_successor(
     elif new.server == lost.server:
         keeping = f"if {new.name} is the former {lost.name}, add `identity: {lost.identity}` to its params"
     else:
-        keeping = f"to keep the data, keep {lost.name} on {lost.server}, add {new.name} as its standby, and remove {lost.name} once the group is protected"
+        keeping = (
+            f"to keep the data, keep {lost.name} on {lost.server}, add {new.name} as its standby, and remove "
+            f"{lost.name} once the group is protected"
+        )
     if lost.type not in references.PROGRAMS:
         return keeping, f"or, to give the data up, remove {lost.name} in a change of its own first"
     return (
@@ -417,20 +404,24 @@ def _check_standby_handover(
     if not leaving:
         return
     title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
-    subject = (
-        f"{_format_roles(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
-    )
+    subject = f"{_format_roles(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
     steps = (
         f"run `tiercast switchover {title} --to {successors[0].name}`",
         "then repeat this change",
     )
     outdated = sorted(server for server in _servers(members) if server in older)
     if outdated and "standby" not in successors[0].params:
-        message = f"{subject}, and {wording.listing(outdated)} must run {features.release(features.HANDOVER.since)} to hand it over first"
+        message = (
+            f"{subject}, and {wording.listing(outdated)} must run "
+            f"{features.release(features.HANDOVER.since)} to hand it over first"
+        )
         yield _Obstacle("D15", title, message, steps)
     elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
         condition = "" if is_synced else " once that instance is synced"
-        message = f"{_format_roles(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to {_format_roles(successors)}{condition}"
+        message = (
+            f"{_format_roles(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to "
+            f"{_format_roles(successors)}{condition}"
+        )
         yield _Obstacle("D15", title, message, (), forbids=False)
 
 
@@ -442,25 +433,25 @@ def _check_renamed(
         return
     for path in _paths_changed_by_rename(rule_input, old, new):
         forbids = _declares_data_at(old, path)
-        message = f"{new.name} would no longer find {'its files' if forbids else 'what it wrote earlier'}, because the path {path} depends on a name that changes"
-        steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
-        yield _Obstacle(
-            "D15", f"path of {old.name}", message, steps, forbids=forbids, concerns=_servers([old])
+        message = (
+            f"{new.name} would no longer find {'its files' if forbids else 'what it wrote earlier'}, because the path "
+            f"{path} depends on a name that changes"
         )
+        steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
+        yield _Obstacle("D15", f"path of {old.name}", message, steps, forbids=forbids, concerns=_servers([old]))
     if new.name not in {old.name, new.identity}:
         users = (one for server in older for one in rule_input.new.by_server.get(server, ()) if new.lease)
         servers = _servers(
             [
                 new,
-                *(
-                    one
-                    for one in users
-                    if _set_of(new) in active_references.referenced_sets(rule_input.new, one)
-                ),
+                *(one for one in users if _set_of(new) in active_references.referenced_sets(rule_input.new, one)),
             ]
         )
         if outdated := wording.listing(sorted(servers.intersection(older))):
-            message = f"{old.name} would be renamed to {new.name}, but the older version on {outdated} cannot follow a renamed role"
+            message = (
+                f"{old.name} would be renamed to {new.name}, but the older version on {outdated} "
+                "cannot follow a renamed role"
+            )
             yield _Obstacle("D15", old.name, message, (f"upgrade {outdated} first",), lifted=False)
 
 
@@ -474,22 +465,16 @@ def _declares_data_at(placed: _Role, path: str) -> bool:
     return is_in_state or path in _PATH.findall(str(placed.params.get("directory", "")))
 
 
-def _paths_changed_by_rename(
-    rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role
-) -> Iterator[str]:
+def _paths_changed_by_rename(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> Iterator[str]:
     """Yield the paths in the old parameters that become other paths through the rename."""
     changing = [
-        word
-        for word, is_same in (("{role}", old.name == new.name), ("{site}", old.site == new.site))
-        if not is_same
+        word for word, is_same in (("{role}", old.name == new.name), ("{site}", old.site == new.site)) if not is_same
     ]
     before, after = _paths(old), _paths(new)
     for path in sorted(before):
         if path in after and any(word in path for word in changing):
             yield path
-        if path not in after and not after.isdisjoint(
-            identities.renamed_variants(path, old, new, rule_input.renamed)
-        ):
+        if path not in after and not after.isdisjoint(identities.renamed_variants(path, old, new, rule_input.renamed)):
             yield path
 
 
@@ -501,11 +486,7 @@ def _paths(placed: _Role) -> set[str]:
 
 def _changed_data_parameter(old: _Role, new: _Role) -> str:
     """Return the parameter whose change may separate an instance from its data, or an empty string."""
-    key = (
-        "data_directory"
-        if old.params.get("data_directory") and new.params.get("data_directory")
-        else "directory"
-    )
+    key = "data_directory" if old.params.get("data_directory") and new.params.get("data_directory") else "directory"
     paths = {str(one.params.get(key, "")) for one in (old, new)}
     is_path = key == "data_directory" or any(path.startswith("/") for path in paths)
     return key if is_path and len(paths) > 1 else ""

@@ -179,11 +179,7 @@ def running_roles(expanded: expansion.Expanded) -> Running:
     """Return the roles of a document that are enabled and placed on a server."""
     if sum(map(len, expanded.by_type.values())) == len(expanded.roles):
         return expanded.roles
-    return {
-        name: placed
-        for name, placed in expanded.roles.items()
-        if placed.enabled and placed.server is not None
-    }
+    return {name: placed for name, placed in expanded.roles.items() if placed.enabled and placed.server is not None}
 
 
 def apply_difference(difference: Difference, before: Running) -> Running:
@@ -206,9 +202,7 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
     return compare_expanded(expansion.expand(old), expansion.expand(new), catalogue)
 
 
-def compare_expanded(
-    old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue
-) -> Difference:
+def compare_expanded(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
     """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
     servers = _changed_servers(old, new)
     edited = servers | model.changed_names(old.document.servers, new.document.servers)
@@ -380,9 +374,7 @@ class _Comparer:
         key = (new.type, _effective_params_key(old), _effective_params_key(new))
         if key not in self._is_hot:
             before, after = old.running_params, new.running_params
-            self._is_hot[key] = before == after or _reloads_in_place(
-                before, after, self._catalogue.get(new.type)
-            )
+            self._is_hot[key] = before == after or _reloads_in_place(before, after, self._catalogue.get(new.type))
         return RoleAction.HOT if self._is_hot[key] else RoleAction.RESTART
 
 
@@ -432,9 +424,7 @@ def _worker_process_changes(old: Placements, new: Placements) -> Iterator[NodeCh
             yield NodeChange(node, server, "start" if (server, node) in after else "stop")
 
 
-def _item_changes(
-    old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]
-) -> tuple[SiteOrServerChange, ...]:
+def _item_changes(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[SiteOrServerChange, ...]:
     return tuple(
         change
         for name in sorted(model.changed_names(old, new))
@@ -444,9 +434,7 @@ def _item_changes(
 
 def _site_changes(old: model.Document, new: model.Document) -> tuple[SiteOrServerChange, ...]:
     """Return the changed sites. A change of the release is listed for the servers instead."""
-    return _item_changes(
-        *(release_labels.labelled_sites(one, release_labels.Releases()) for one in (old, new))
-    )
+    return _item_changes(*(release_labels.labelled_sites(one, release_labels.Releases()) for one in (old, new)))
 
 
 def _server_changes(old: model.Document, new: model.Document) -> tuple[SiteOrServerChange, ...]:
@@ -457,15 +445,11 @@ def _server_changes(old: model.Document, new: model.Document) -> tuple[SiteOrSer
         if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)
-            result[name] = SiteOrServerChange(
-                name, "changed", (site_change, *(existing.changes if existing else ()))
-            )
+            result[name] = SiteOrServerChange(name, "changed", (site_change, *(existing.changes if existing else ())))
     versions = [release_labels.version(release_labels.current(one)) or None for one in (old, new)]
     for name in before.keys() & after.keys() if versions[0] != versions[1] else ():
         earlier = result[name].changes if name in result else ()
-        result[name] = SiteOrServerChange(
-            name, "changed", (*earlier, Change("tiercast", versions[0], versions[1]))
-        )
+        result[name] = SiteOrServerChange(name, "changed", (*earlier, Change("tiercast", versions[0], versions[1])))
     return tuple(result[name] for name in sorted(result))
 
 

@@ -74,9 +74,7 @@ def encode_plan_json(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     )
     if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
-    short = _Plan(
-        made.verdict, differs, refusals, warnings, absent, made.removals, renames, left_out=budget.left_out
-    )
+    short = _Plan(made.verdict, differs, refusals, warnings, absent, made.removals, renames, left_out=budget.left_out)
     return msgspec.Raw(msgspec.json.encode(short))
 
 

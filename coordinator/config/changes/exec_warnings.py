@@ -11,8 +11,9 @@ def coordinator_exec_warnings(old: expansion.Expanded, new: expansion.Expanded) 
     before = _exec_enabled_coordinators(old)
     if changed := sorted(server for server, _ in _exec_enabled_coordinators(new) - before):
         yield (
-            f"`exec` reaches the coordinator on {wording.listing(changed)}, where a command that runs as root or as the "
-            "server agent's user can read the CA key and every secret; set `exec: false` for the master site to prevent that"
+            f"`exec` reaches the coordinator on {wording.listing(changed)}, where a command that runs "
+            "as root or as the server agent's user can read the CA key and every secret; set `exec: "
+            "false` for the master site to prevent that"
         )
 
 

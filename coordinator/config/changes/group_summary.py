@@ -54,18 +54,12 @@ def _summarize_items(kind: Kind, items: Sequence[diff.SiteOrServerChange]) -> It
     for group in groups.group_item_changes(items):
         first = group[0]
         values = tuple(
-            _value(change)
-            if all(change in item.changes for item in group)
-            else DisplayedValueChange(change.path)
+            _value(change) if all(change in item.changes for item in group) else DisplayedValueChange(change.path)
             for change in first.changes[:VALUES]
         )
         name = first.name if len(group) == 1 else f"{kind}s"
         examples = tuple(item.name for item in group[:EXAMPLES])
-        note = (
-            f"{renames.CARRIED_OVER.capitalize()}."
-            if first.action == "renamed"
-            else _total_note(first.changes)
-        )
+        note = f"{renames.CARRIED_OVER.capitalize()}." if first.action == "renamed" else _total_note(first.changes)
         yield Summary(kind, name, first.action, len(group), examples, values, note=note)
 
 
@@ -81,17 +75,14 @@ def _summarize_role_group(group: groups.Group) -> Summary:
     notes = (
         _total_note(first.changes),
         "" if group.same_values else "The values differ between the roles.",
-        first.keeps
-        and f"The data {'carries over' if renames.former_name(first) else 'stays on the old server'}.",
+        first.keeps and f"The data {'carries over' if renames.former_name(first) else 'stays on the old server'}.",
     )
     return Summary(
         kind="role",
         name=first.role if len(group.changes) == 1 else group.name,
         action=first.action,
         count=len(group.changes),
-        examples=tuple(
-            f"{item.role} on {groups.placement_of(item).server}" for item in group.changes[:EXAMPLES]
-        ),
+        examples=tuple(f"{item.role} on {groups.placement_of(item).server}" for item in group.changes[:EXAMPLES]),
         changes=values,
         sites=group.site_count,
         note=" ".join(filter(None, notes)),

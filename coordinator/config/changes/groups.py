@@ -57,18 +57,14 @@ def of_roles(difference: diff.Difference) -> Sequence[Group]:
             site = placement_of(change).site
             paths = tuple([site_independent_path(item, site) for item in change.changes])
             values = tuple([grouping_key(item, site, shared) for item in change.changes])
-        alike.setdefault((change.action, _template_or_generic_name(change), paths), {}).setdefault(
-            values, []
-        ).append(change)
+        alike.setdefault((change.action, _template_or_generic_name(change), paths), {}).setdefault(values, []).append(
+            change
+        )
     result: list[Group] = []
     for variants in alike.values():
         result += [Group(same) for same in variants.values() if len(same) >= SMALLEST]
         rest = [change for same in variants.values() if len(same) < SMALLEST for change in same]
-        result += (
-            [Group(rest, same_values=False)]
-            if len(rest) >= SMALLEST
-            else [Group([change]) for change in rest]
-        )
+        result += [Group(rest, same_values=False)] if len(rest) >= SMALLEST else [Group([change]) for change in rest]
     result.sort(
         key=lambda group: (
             group.changes[0].action is not diff.RoleAction.STOP,
@@ -88,9 +84,7 @@ def group_item_changes(items: Iterable[diff.SiteOrServerChange]) -> list[list[di
     for item in items:
         alike.setdefault((item.action, *map(_path_of, item.changes)), []).append(item)
     result = [
-        group
-        for same in alike.values()
-        for group in ([same] if len(same) >= SMALLEST else ([item] for item in same))
+        group for same in alike.values() for group in ([same] if len(same) >= SMALLEST else ([item] for item in same))
     ]
     return sorted(result, key=lambda group: (group[0].action != "removed", len(group), group[0].name))
 
@@ -115,11 +109,7 @@ def shared_values(difference: diff.Difference) -> set[str]:
     """Return the changed values that some role has although they lack the name of its site. If such a value contains
     the name of another site, as a digest may, that is a coincidence.
     """
-    found = (
-        (_changed_part(item), placement_of(change).site)
-        for change in difference.roles
-        for item in change.changes
-    )
+    found = ((_changed_part(item), placement_of(change).site) for change in difference.roles for item in change.changes)
     return {text for text, site in found if site not in text}
 
 
@@ -147,9 +137,7 @@ def _changed_lines(old: str, new: str) -> str:
     return repr(_without_common(old.split("\n"), new.split("\n")))
 
 
-def _without_common(
-    old: Sequence[object], new: Sequence[object]
-) -> tuple[Sequence[object], Sequence[object]]:
+def _without_common(old: Sequence[object], new: Sequence[object]) -> tuple[Sequence[object], Sequence[object]]:
     if len(old) == len(new):
         differing = [index for index, pair in enumerate(zip(old, new, strict=True)) if pair[0] != pair[1]]
         return [old[index] for index in differing], [new[index] for index in differing]

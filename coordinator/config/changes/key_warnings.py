@@ -10,15 +10,11 @@ from coordinator.config import core_params, expansion, published_keys, reference
 from coordinator.support import wording
 
 
-def warnings(
-    old: expansion.Expanded, new: expansion.Expanded, older: Container[names.ServerName]
-) -> Iterator[str]:
+def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[names.ServerName]) -> Iterator[str]:
     """Yield the warnings about published keys for a change from the document `old` to the document `new`. `older`
     contains the servers that run an older version.
     """
-    if expansion.has_parameter(new, "keys") and (
-        unpublished := list(dict.fromkeys(_unpublished_prefixes(old, new)))
-    ):
+    if expansion.has_parameter(new, "keys") and (unpublished := list(dict.fromkeys(_unpublished_prefixes(old, new)))):
         yield (
             f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
             "the servers keep no copy of unpublished keys, so reads and watches of those keys fail"
@@ -28,7 +24,8 @@ def warnings(
     ):
         yield (
             f"`keys.outbox` no longer lists {wording.listing([upward_keys.format_key(one) for one in removed])}; "
-            "servers accept entries until they run this revision, and deliver them under the old prefix, so keep taking entries from it"
+            "servers accept entries until they run this revision, and deliver them under the old prefix, so keep "
+            "taking entries from it"
         )
     if relays := list(_relays_without_scopes(new, older)):
         yield (
@@ -40,8 +37,7 @@ def warnings(
 def _unpublished_prefixes(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     """Yield each prefix of a role's `keys` under which less is published than before."""
     before, after = (
-        functools.cache(functools.partial(published_keys.prefixes_for_site, one.document))
-        for one in (old, new)
+        functools.cache(functools.partial(published_keys.prefixes_for_site, one.document)) for one in (old, new)
     )
     programs = (placed for kind in references.PROGRAMS for placed in new.by_type.get(kind, ()))
     for placed in (*programs, *new.seconds):

@@ -85,9 +85,7 @@ def _unique_common_lines(old: Sequence[str], new: Sequence[str], region: Region)
     counts = collections.Counter(new[b1:b2])
     new_index = {new[place]: place for place in range(b1, b2) if counts[new[place]] == 1}
     pairs = [
-        (place, new_index[old[place]])
-        for place in range(a1, a2)
-        if old[place] in once and old[place] in new_index
+        (place, new_index[old[place]]) for place in range(a1, a2) if old[place] in once and old[place] in new_index
     ]
     return _longest_increasing(pairs)
 
@@ -132,7 +130,10 @@ def _hunks(items: Sequence[Region]) -> Iterator[list[Region]]:
 def _hunk_lines(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> Iterator[str]:
     before = min(CONTEXT, hunk[0][0])
     after = min(CONTEXT, len(old) - hunk[-1][1])
-    yield f"@@ -{_format_hunk_range(hunk[0][0] - before, hunk[-1][1] + after)} +{_format_hunk_range(hunk[0][2] - before, hunk[-1][3] + after)} @@"
+    yield (
+        f"@@ -{_format_hunk_range(hunk[0][0] - before, hunk[-1][1] + after)} "
+        f"+{_format_hunk_range(hunk[0][2] - before, hunk[-1][3] + after)} @@"
+    )
     place = hunk[0][0] - before
     for a1, a2, b1, b2 in hunk:
         yield from (f" {line}" for line in old[place:a1])

@@ -59,9 +59,7 @@ def count_removals(old: model.Document, new: model.Document, difference: diff.Di
     removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(
-        sorted(
-            site for site, servers in old.structure.items() if not _site_remains(site, servers, new, staying)
-        )
+        sorted(site for site, servers in old.structure.items() if not _site_remains(site, servers, new, staying))
     )
     stopped = [change for change in difference.roles if change.action is diff.RoleAction.STOP]
     roles = sum(change.old is not None and change.old.server not in removed_servers for change in stopped)
@@ -110,9 +108,7 @@ def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
     if uses_default:
         reason = f"removing {'most of the system' if gone.most else 'a whole site'} requires a confirmation"
     else:
-        reason = (
-            f"that is {wording.count(gone.count, 'removal')}, but --allow-removals permits only {allowed}"
-        )
+        reason = f"that is {wording.count(gone.count, 'removal')}, but --allow-removals permits only {allowed}"
     raise errors.RefusedError(
         f"this change removes {gone}; {reason}",
         hint=f"if the removals are intended, add --allow-removals {gone.count}",

@@ -34,9 +34,7 @@ def merge_renames(stored: diff.Difference) -> diff.Difference:
         before = None
         if change.action is diff.RoleAction.START and change.new and change.placed:
             server = change.new.server
-            before = stopping.get((server, f"state/{change.placed.identity}/")) or stopping.get(
-                (server, change.role)
-            )
+            before = stopping.get((server, f"state/{change.placed.identity}/")) or stopping.get((server, change.role))
         if before is None:
             roles.append(_without_secret_pin_change(change, sites))
         else:
@@ -62,9 +60,7 @@ def merge_renames(stored: diff.Difference) -> diff.Difference:
 
 def describe_inferred(inferred: Sequence[identities.InferredRename]) -> str:
     """List the renames that a document does not state, each with the line that would state it."""
-    return wording.listing(
-        (f"{one.kind} {one.old} to {one.new} (`{one.line}` would state it)" for one in inferred), 3
-    )
+    return wording.listing((f"{one.kind} {one.old} to {one.new} (`{one.line}` would state it)" for one in inferred), 3)
 
 
 def _replace_site_name(text: str, site: names.SiteName, sites: _Sites) -> str:
@@ -77,18 +73,14 @@ def former_name(change: diff.RoleChange) -> str:
 
 
 def _sites(stored: diff.Difference, sites: _Sites) -> Iterator[diff.SiteOrServerChange]:
-    yield from (
-        diff.SiteOrServerChange(old, "renamed", (diff.Change(NAME, old, new),)) for old, new in sites.items()
-    )
+    yield from (diff.SiteOrServerChange(old, "renamed", (diff.Change(NAME, old, new),)) for old, new in sites.items())
     renamed = {*sites, *sites.values()}
     yield from (item for item in stored.sites if item.name not in renamed)
 
 
 def _servers(stored: diff.Difference, sites: _Sites) -> Iterator[diff.SiteOrServerChange]:
     for item in stored.servers:
-        changes = tuple(
-            one for one in item.changes if one.path != "site" or sites.get(one.old, "") != one.new
-        )
+        changes = tuple(one for one in item.changes if one.path != "site" or sites.get(one.old, "") != one.new)
         if changes or not item.changes:
             yield msgspec.structs.replace(item, changes=changes)
 
@@ -103,12 +95,6 @@ def _without_secret_pin_change(change: diff.RoleChange, sites: _Sites) -> diff.R
         path = f"params.{secret_references.PARAMETER}.{key}"
         source = by_path.get(f"{path}.from")
         is_generated = isinstance(secret, Mapping) and secret.get("generate")
-        if (
-            is_generated
-            and source
-            and _replace_site_name(str(source.old), change.old.site, sites) == source.new
-        ):
+        if is_generated and source and _replace_site_name(str(source.old), change.old.site, sites) == source.new:
             same.add(f"{path}.pin")
-    return msgspec.structs.replace(
-        change, changes=tuple(one for one in change.changes if one.path not in same)
-    )
+    return msgspec.structs.replace(change, changes=tuple(one for one in change.changes if one.path not in same))

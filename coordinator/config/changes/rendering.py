@@ -102,14 +102,8 @@ def render_plan_with_omissions(
     """
     page = _SizeLimitedFormatter(room, full=full)
     refused = list(_refusals(plan, page))
-    warned = page.fitting_lines(
-        plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings"
-    )
-    absent = (
-        plan.absent
-        if full
-        else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
-    )
+    warned = page.fitting_lines(plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings")
+    absent = plan.absent if full else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
     offline_lines = page.fitting_lines(
         _group_offline_servers(absent, single=full), _format_offline_servers, "offline servers", len
     )
@@ -159,9 +153,7 @@ def _format_offline_servers(servers: Sequence[transition.AbsentServer]) -> str:
     return f"{wording.count(len(servers), 'offline server')} ({listed}): {servers[0].description}"
 
 
-def render_diff_with_omissions(
-    difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED
-) -> Rendered:
+def render_diff_with_omissions(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
     """Format the differences between two documents like `render_difference`. Return the text together with the
     number of lines and items that it omits.
     """
@@ -289,12 +281,8 @@ def _difference(
     difference = as_written.without_internal_labels(stored)
     yield from page.items(difference.sites, "site")
     yield from page.items(difference.servers, "server")
-    yield from page.fitting_lines(
-        difference.settings, lambda change: f"setting {_change(change)}", "settings"
-    )
-    yield from page.fitting_lines(
-        difference.unused_templates, lambda item: f"template {_item(item)}", "templates"
-    )
+    yield from page.fitting_lines(difference.settings, lambda change: f"setting {_change(change)}", "settings")
+    yield from page.fitting_lines(difference.unused_templates, lambda item: f"template {_item(item)}", "templates")
     yield from page.fitting_lines(
         difference.idle, lambda item: f"{_item(item)}; it does not run", "roles that do not run"
     )
@@ -319,7 +307,10 @@ def _format_role_group(group: groups.Group) -> str:
     first = group.changes[0]
     if len(group.changes) == 1:
         return _role(first)
-    line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.site_count, 'site')}"
+    line = (
+        f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on "
+        f"{wording.count(group.site_count, 'site')}"
+    )
     if renames.former_name(first):
         return f"{line}: renamed{first.keeps and '; they keep their data'}"
     if first.action in {diff.RoleAction.STOP, diff.RoleAction.MOVE}:
@@ -353,7 +344,10 @@ def _role(change: diff.RoleChange) -> str:
         return f"{_verb(change.action):<8}{change.role} on {where}: renamed from {former}{data}"
     if change.action is diff.RoleAction.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
-    return f"{_verb(change.action):<8}{change.role} on {where}{_format_changes(_shown_changes(change))}{_data_note(change)}"
+    return (
+        f"{_verb(change.action):<8}{change.role} on "
+        f"{where}{_format_changes(_shown_changes(change))}{_data_note(change)}"
+    )
 
 
 def _data_note(change: diff.RoleChange) -> str:
@@ -373,11 +367,7 @@ def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
 
 
 def _format_changes(changes: tuple[diff.Change, ...]) -> str:
-    return (
-        f": {wording.listing(map(_change, changes[:CHANGES]), CHANGES, total=len(changes))}"
-        if changes
-        else ""
-    )
+    return f": {wording.listing(map(_change, changes[:CHANGES]), CHANGES, total=len(changes))}" if changes else ""
 
 
 def _change(change: diff.Change) -> str:
@@ -387,8 +377,4 @@ def _change(change: diff.Change) -> str:
     if redaction.is_secret_name(change.path.rpartition(".")[2]):
         return change.path
     old, new = text_changes.format_inline(change.old), text_changes.format_inline(change.new)
-    return (
-        change.path
-        if old is None or new is None
-        else redaction.redact_tokens(f"{change.path} {old} -> {new}")
-    )
+    return change.path if old is None or new is None else redaction.redact_tokens(f"{change.path} {old} -> {new}")

@@ -31,17 +31,13 @@ class DataSetHistory(msgspec.Struct, frozen=True):
 def trace_last_copies(instances: Instances, revisions: Iterable[Revision]) -> Instances:
     """Follow the data of some instances from the first of `revisions`, in which one of them ran, to its last copies."""
     for revision in revisions:
-        if not (
-            continued := frozenset(one for successor in instances for one in revision.get(successor, ()))
-        ):
+        if not (continued := frozenset(one for successor in instances for one in revision.get(successor, ()))):
             break
         instances = continued
     return instances
 
 
-def stale_data_obstacles(
-    pasts: Sequence[DataSetHistory], new: expansion.Expanded
-) -> Iterator[change_rules.Obstacle]:
+def stale_data_obstacles(pasts: Sequence[DataSetHistory], new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
     """Yield an obstacle for each data set that would start without the copy that was written last."""
     for past in pasts:
         roles = [placed for one in sorted(past.instances) if (placed := standby.role_of(new, one))]
@@ -50,14 +46,20 @@ def stale_data_obstacles(
         subject = wording.listing(f"{one.name} on {one.server}" for one in roles)
         if past.last and past.last.isdisjoint(past.instances):
             is_running = any(standby.role_of(new, one) for one in past.last)
-            message = f"{subject} would start with outdated data, because {_format_instances(past.last)} kept running after its removal"
+            message = (
+                f"{subject} would start with outdated data, because {_format_instances(past.last)} "
+                "kept running after its removal"
+            )
             steps = (
                 f"add {_format_instances(past.last)} again, and apply",
                 "then add the other instances as standbys, which copy the current data",
             )
             yield change_rules.Obstacle("D15", roles[0].name, message, steps, forbids=not is_running)
         elif others := _possibly_newer(past):
-            message = f"{subject} may start with outdated data or none; to continue with the last writes, add {_format_instances(others)} too"
+            message = (
+                f"{subject} may start with outdated data or none; to continue with the last writes, add "
+                f"{_format_instances(others)} too"
+            )
             yield change_rules.Obstacle("D15", roles[0].name, message, (), forbids=False)
 
 

@@ -48,8 +48,8 @@ def analyze_added_sites(
     earlier: Mapping[names.SiteName, EarlierSite],
     secrets: Container[str],
 ) -> RenameAnalysis:
-    """Examine the sites that a change adds. `former` is None for a flat document, `earlier` has the added sites that have
-    existed before, and `secrets` has the names of the stored secrets.
+    """Examine the sites that a change adds. `former` is None for a flat document, `earlier` has the added sites that
+    have existed before, and `secrets` has the names of the stored secrets.
     """
     sites, renamed = new.document.sites, identities.renamed_sites(old, new)
     written = {name: site.former for name, site in sites.items()} if former is None else former
@@ -58,11 +58,7 @@ def analyze_added_sites(
         if written.get(after):
             continue
         renames.append(rename := identities.InferredRename("site", before, after, f"former: [{before}]"))
-        if (
-            former is not None
-            and before in sites[after].former
-            and after not in old.document.sites[before].former
-        ):
+        if former is not None and before in sites[after].former and after not in old.document.sites[before].former:
             guessed.append(rename)
             if evidence := _evidence_against(rename, (old, new), earlier, secrets):
                 ambiguities.append(ambiguity(rename, evidence))
@@ -111,9 +107,7 @@ def _evidence_against(
 
 
 def _site_secret_names(expanded: expansion.Expanded, site: names.SiteName) -> set[str]:
-    roles = (
-        one for server in expanded.document.structure[site] for one in expanded.by_server.get(server, ())
-    )
+    roles = (one for server in expanded.document.structure[site] for one in expanded.by_server.get(server, ()))
     return {name for one in roles for _key, name, _pin in secret_references.entries(one.params)}
 
 
@@ -144,8 +138,5 @@ def _replaced_site_ambiguities(
         if (addresses := renamed_sites.addresses_of(new, name)) and (found := owners[addresses]):
             yield identities.Ambiguity(
                 f"the new site {name} has the addresses of the removed site {wording.listing(found)}",
-                tuple(
-                    f"if {one} is renamed, add `former: [{one}]` to {name}"
-                    for one in found[: wording.NAMES_LISTED]
-                ),
+                tuple(f"if {one} is renamed, add `former: [{one}]` to {name}" for one in found[: wording.NAMES_LISTED]),
             )

@@ -57,10 +57,7 @@ class SharedTextChange(msgspec.Struct):
         return TextChange(heading, self.change.path, template, len(self.roles), sites, added, removed, lines)
 
     def _template_heading(self, template: str, sites: int) -> str:
-        return (
-            template
-            and f"{template}: {wording.count(len(self.roles), 'role')} on {wording.count(sites, 'site')}"
-        )
+        return template and f"{template}: {wording.count(len(self.roles), 'role')} on {wording.count(sites, 'site')}"
 
     def _roles_heading(self) -> str:
         placements = [(role.role, groups.placement_of(role)) for role in self.roles[:NAMED]]
@@ -194,8 +191,4 @@ def _lines(value: object) -> Iterator[str]:
 
 def _as_json(value: object) -> list[str]:
     """Format a value as JSON to distinguish values that look alike, such as a number and the text of its digits."""
-    return (
-        []
-        if value is None
-        else msgspec.json.format(msgspec.json.encode(value), indent=2).decode().split("\n")
-    )
+    return [] if value is None else msgspec.json.format(msgspec.json.encode(value), indent=2).decode().split("\n")

@@ -88,9 +88,7 @@ def _format_diff_line(line: str, other: str, *, cut: bool) -> str:
 def _common_prefix_length(text: str, other: str) -> int:
     """Return the length of the common prefix."""
     pairs = enumerate(zip(text, other, strict=False))
-    return next(
-        (index for index, (char, other_char) in pairs if char != other_char), min(len(text), len(other))
-    )
+    return next((index for index, (char, other_char) in pairs if char != other_char), min(len(text), len(other)))
 
 
 def _clip_line(text: str, start: int) -> str:

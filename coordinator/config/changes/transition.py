@@ -161,9 +161,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
     inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping)
     before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
-    difference, data_warnings = _warn_of_data_loss(
-        diff.compare_expanded(before, expanded, catalogue), older or {}
-    )
+    difference, data_warnings = _warn_of_data_loss(diff.compare_expanded(before, expanded, catalogue), older or {})
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
     lasting = _lasting_warnings(before, expanded, older or {})
@@ -183,9 +181,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     }
     warnings += tuple(RuleWarning(rule, text) for rule, texts in texts_by_rule.items() for text in texts)
     removals = removal_guard.count_removals(before.document, target, difference)
-    return Plan(
-        "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
-    )
+    return Plan("refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals)
 
 
 def _lasting_warnings(
@@ -221,12 +217,13 @@ def _warn_of_data_loss(
     if not lost:
         return difference, ()
     texts = (
-        f"{server} runs an older version, which deletes the data of {', '.join(role_names)}; upgrade {server} first to keep the data"
+        (
+            f"{server} runs an older version, which deletes the data of {', '.join(role_names)}; upgrade {server} "
+            "first to keep the data"
+        )
         for server, role_names in lost.items()
     )
-    return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(
-        RuleWarning("data", text) for text in texts
-    )
+    return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(RuleWarning("data", text) for text in texts)
 
 
 def _empty_document(target: model.Document) -> model.Document:
@@ -281,9 +278,7 @@ def _skipped_server_data_risks(
 ) -> tuple[change_rules.Obstacle, ...]:
     """Return what endangers the data on the skipped servers, which go straight from their documents to the target."""
     return tuple(
-        msgspec.structs.replace(
-            one, message=_with_live_context(live, one.message), held_by=tuple(sorted(holders))
-        )
+        msgspec.structs.replace(one, message=_with_live_context(live, one.message), held_by=tuple(sorted(holders)))
         for live in skipped
         for one in data_sets.document_obstacles(expansion.expand(live.document), inputs.target, catalogue)
         if one.forbids and (holders := live.servers & (one.concerns or frozenset()))
@@ -292,9 +287,7 @@ def _skipped_server_data_risks(
 
 def _with_live_context(live: DocumentInUse, message: str) -> str:
     holders = wording.listing(sorted(live.servers)) or "a server"
-    return (
-        f"{message} (compared with {live.version or 'an older document'}, which is still held by {holders})"
-    )
+    return f"{message} (compared with {live.version or 'an older document'}, which is still held by {holders})"
 
 
 def _apply_overrides(
@@ -356,9 +349,7 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     for name in offline:
         is_unenrolled = name in inputs.unenrolled
         fates.append(
-            AbsentServer(name, "not enrolled yet")
-            if is_unenrolled
-            else _offline_outcome(name, known, listening)
+            AbsentServer(name, "not enrolled yet") if is_unenrolled else _offline_outcome(name, known, listening)
         )
     return tuple(fates)
 
@@ -390,8 +381,7 @@ class _ParentEndpointCache:
         if site not in self._by_site:
             parents = topology.parents(self._expanded, server)
             self._by_site[site] = frozenset(
-                (self._private.get(parent.server, networks.ROUTED), parent.address, parent.port)
-                for parent in parents
+                (self._private.get(parent.server, networks.ROUTED), parent.address, parent.port) for parent in parents
             )
         return self._by_site[site]
 
@@ -432,9 +422,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
     shells = {
         (private.get(server, networks.ROUTED), address, limits.PORT_SHELL)
         for server in online
-        for address in expansion.listen_addresses(
-            servers[server], expansion.control_interface(servers[server])
-        )
+        for address in expansion.listen_addresses(servers[server], expansion.control_interface(servers[server]))
     }
     mics = topology.master_site_coordinators(expanded)
     ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in inputs.absent)
@@ -442,9 +430,7 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
         (private.get(parent.server, networks.ROUTED), address, parent.port)
         for parent in (*mics, *ics)
         if parent.role is not None
-        for address in expansion.listen_addresses(
-            servers[parent.server], expanded.roles[parent.role].interface
-        )
+        for address in expansion.listen_addresses(servers[parent.server], expanded.roles[parent.role].interface)
     }
     places = topology.site_by_server(expanded.document)
     public = (
@@ -466,10 +452,14 @@ def _stranding_obstacles(offline_servers: tuple[AbsentServer, ...]) -> tuple[cha
         change_rules.Obstacle(
             "D9",
             "stranded",
-            f"{listed} would be stranded: offline now, and unable to reconnect because every known address would be gone",
+            f"{listed} would be stranded: offline now, and unable to reconnect because every known "
+            "address would be gone",
             (
                 f"bring {listed} back online, and wait for the active revision to arrive there",
-                "or keep a server, a site relay or the coordinator at one of the known addresses until the offline servers have received the active revision",
+                (
+                    "or keep a server, a site relay or the coordinator at one of the known addresses until the offline "
+                    "servers have received the active revision"
+                ),
                 f"or accept that the server will not reconnect automatically: tiercast apply --strand {lost[0]}",
             ),
         ),

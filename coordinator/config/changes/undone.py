@@ -48,9 +48,7 @@ class Change:
     def __init__(self, active: bytes, target: bytes) -> None:
         old, new = _Values(active), _Values(target)
         self.keys = {
-            name: _changed_keys(old.entries(name), new.entries(name))
-            if old.section(name) != new.section(name)
-            else []
+            name: _changed_keys(old.entries(name), new.entries(name)) if old.section(name) != new.section(name) else []
             for name in _LARGE
         }
         """The names of the changed entries in each large section."""
@@ -91,9 +89,7 @@ def find_undone_paths(before: bytes, after: bytes, active: bytes, target: bytes)
     )
 
 
-def paths_reset_to_older(
-    older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]
-) -> frozenset[Place]:
+def paths_reset_to_older(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
     """Find the values that the new document `target` resets to an earlier revision (`older`), and return their
     paths. Only the paths in `wanted` are examined.
 
@@ -118,9 +114,10 @@ def without_side_effects(
 ) -> tuple[Place, ...]:
     """Return those of the undone paths that are not a side effect of a removal, of a rename or of the compiler.
 
-    `bodies` holds the same four documents as for `find_undone_paths`, but they must be whole. `renamed_roles` holds the names
-    that roles have in the active document and lose in the new one. `omitted_templates` are still in the new source, but a
-    `count` of 0 has left them without roles. `has_new_template` means that the earlier change has written one of them.
+    `bodies` holds the same four documents as for `find_undone_paths`, but they must be whole. `renamed_roles` holds the
+    names that roles have in the active document and lose in the new one. `omitted_templates` are still in the new
+    source, but a `count` of 0 has left them without roles. `has_new_template` means that the earlier change has written
+    one of them.
     """
     before, after, active, target = map(_Values, bodies)
     added = ((name, key) for name in _LARGE for key in after.entries(name) if key not in before.entries(name))
@@ -149,9 +146,9 @@ def _reaches_a_role(place: Place, active: "_Values", target: "_Values") -> bool:
     for role in active.entries("roles").keys() & target.entries("roles").keys():
         if target.own_value(("roles", role, "like")) == place[1]:
             is_used, own = True, ("roles", role, *place[2:])
-            if _is_inherited(
-                active.own_value(own), active.own_value(place), target.own_value(place)
-            ) and _is_inherited(target.own_value(own), active.own_value(place), target.own_value(place)):
+            if _is_inherited(active.own_value(own), active.own_value(place), target.own_value(place)) and _is_inherited(
+                target.own_value(own), active.own_value(place), target.own_value(place)
+            ):
                 return True
     return not is_used
 

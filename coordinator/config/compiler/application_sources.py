@@ -33,9 +33,7 @@ def hoist_templates(document: source.SourceDocument, collector: findings.Finding
         for key, template in application.templates.items():
             path = ("applications", name, "templates", key)
             if key in templates:
-                first = (
-                    ("templates", key) if key in document.templates else source.template_path(document, key)
-                )
+                first = ("templates", key) if key in document.templates else source.template_path(document, key)
                 message = f"the template {key} is defined both here and in {findings.format_path(first)}"
                 collector.error("S03", path, message, "rename or remove one of the two templates")
             templates.setdefault(key, template)
@@ -43,9 +41,7 @@ def hoist_templates(document: source.SourceDocument, collector: findings.Finding
         if template.like and template.like in owners and owners[template.like] != owners.get(key):
             base = findings.format_path(source.template_path(document, template.like))
             message = f"the template {key} extends {base}, which belongs to another application"
-            hint = (
-                "put both templates into one application, or their common settings into a top-level template"
-            )
+            hint = "put both templates into one application, or their common settings into a top-level template"
             collector.error("S08", (*source.template_path(document, key), "like"), message, hint)
     return msgspec.structs.replace(document, templates=templates)
 
@@ -61,9 +57,7 @@ def assign_site_variables(
             site = generated.sites.get(key) or renamed.get(key)
             if site is None:
                 if key not in document.sites:
-                    hint = (
-                        "if the site was renamed, rename this entry too; if it was removed, remove this entry"
-                    )
+                    hint = "if the site was renamed, rename this entry too; if it was removed, remove this entry"
                     similar = collector.suggest(key, document.sites)
                     hint = f"{similar} Otherwise, {hint}" if similar else hint
                     collector.error("S05", path, f"there is no site named {key!r}", hint)

@@ -29,9 +29,7 @@ def anchor_templates(document: source.SourceDocument, collector: findings.Findin
             hint = "move the template into `applications`, or define a role and place it"
             collector.error("S08", path, message, hint)
         elif target not in templates:
-            known = [
-                other for other, owner in owners.items() if owner == owners[name] and other and other != name
-            ]
+            known = [other for other, owner in owners.items() if owner == owners[name] and other and other != name]
             hint = collector.suggest(target[:80], known, "name another template of the application")
             collector.error("S08", path, f"there is no template named {target[:80]!r}", hint)
         elif owners.get(target) != owners[name]:
@@ -88,15 +86,18 @@ def check_standbys(
             continue
         if with_second := next((one for one in (anchor, own) if one.params.get("standby_on")), None):
             key = role.anchor.key if with_second is anchor else template
-            message = f"`runs_with` cannot be combined with `standby_on` of {key}, because the two would not share both servers"
+            message = (
+                f"`runs_with` cannot be combined with `standby_on` of {key}, because the two would not "
+                "share both servers"
+            )
             hint = "place a role on each of the two servers, and give both roles one `group`"
-        elif (
-            own.group and own.group == anchor.group and "standby" in own.params and "standby" in anchor.params
-        ):
+        elif own.group and own.group == anchor.group and "standby" in own.params and "standby" in anchor.params:
             message = f"{template} would join the standby group of {role.anchor.key}, on the same servers"
             hint = "give the template its own `group`, or do not let it extend a template with `standby`"
         elif role.anchor.follows_labels and identities.is_stateful(own):
-            message = f"{template} is stateful, so it cannot run with {role.anchor.key}, whose servers are selected by label"
+            message = (
+                f"{template} is stateful, so it cannot run with {role.anchor.key}, whose servers are selected by label"
+            )
             hint = "a changed label would move the role without its data, so let it run with a role that is listed"
         else:
             continue
@@ -129,17 +130,13 @@ class _Expander:
                 self._collector.error("S05", role.definition.path("like"), message, hint)
             elif like in self._owners and role.server is not None:
                 copies[counted_roles.name_without_index(role)].append(role)
-        families = {
-            role: family for name, roles in copies.items() for role, family in self._families(name, roles)
-        }
+        families = {role: family for name, roles in copies.items() for role, family in self._families(name, roles)}
         self._assign_short_names(families)
 
     def _families(self, name: str, roles: Sequence[layout.Role]) -> Iterable[tuple[layout.Role, _Family]]:
         """Add the companions of one role or of all its copies, and pair each of these roles with its family."""
         anchor = roles[0]
-        lineage = list(
-            role_templates.inheritance_chain(self._document.templates, anchor.definition.field("like"))
-        )
+        lineage = list(role_templates.inheritance_chain(self._document.templates, anchor.definition.field("like")))
         templates = [template for base in lineage for template in self._by_anchor.get(base, ())]
         companions = {template: self._add(name, anchor, template) for template in templates}
         family = {

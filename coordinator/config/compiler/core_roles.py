@@ -61,9 +61,7 @@ class CoreRoleCompleter:
         if site.name in self._system.document.sites:
             return site.name
         servers = {server.name for server in site.servers.values()}
-        sources = {
-            self._system.site_of.get(server, site.name) for server in servers
-        } - self._layout.sites.keys()
+        sources = {self._system.site_of.get(server, site.name) for server in servers} - self._layout.sites.keys()
         kept = (
             name
             for kind in model.CORE_TYPES
@@ -97,9 +95,7 @@ class CoreRoleCompleter:
             return site.type == "master"
         old = self._system.document.sites.values()
         has_relay = self._system.core_roles(self._system.master, core_params.IC)
-        return (
-            not self.has_non_core_roles(site) and not has_relay and all(one.type == "master" for one in old)
-        )
+        return not self.has_non_core_roles(site) and not has_relay and all(one.type == "master" for one in old)
 
     def _type(self, role: layout.Role) -> str:
         definition = role.definition
@@ -108,13 +104,9 @@ class CoreRoleCompleter:
             self._types[definition] = definition.field("type") or (template.type if template else "")
         return self._types[definition]
 
-    def _running_roles(
-        self, site: layout.Site, kind: str, master: layout.Site | None
-    ) -> Sequence[running.CoreRole]:
+    def _running_roles(self, site: layout.Site, kind: str, master: layout.Site | None) -> Sequence[running.CoreRole]:
         follows_master = site is master and kind != core_params.IC
-        return self._system.core_roles(
-            self._system.master if follows_master else self.former_name(site), kind
-        )
+        return self._system.core_roles(self._system.master if follows_master else self.former_name(site), kind)
 
     def _add_listed(
         self,
@@ -153,8 +145,10 @@ class CoreRoleCompleter:
         self._collector.error(
             {"mic": "S09", "ic": "S10"}.get(kind, "S05"),
             ("sites", site.name),
-            f"the {_NOUNS[kind]} {role.name} runs on {role.server}, which is not a server of the site {site.name} in this document",
-            f"keep {role.server} on the site; or, to move the {_NOUNS[kind]}, add `{_WORDS[kind]}` to the `roles` of another server",
+            f"the {_NOUNS[kind]} {role.name} runs on {role.server}, which is not a server of the site "
+            f"{site.name} in this document",
+            f"keep {role.server} on the site; or, to move the {_NOUNS[kind]}, add `{_WORDS[kind]}` to "
+            "the `roles` of another server",
         )
 
     def _default_server(self, site: layout.Site, kind: str) -> layout.Server:
@@ -193,9 +187,7 @@ class CoreRoleCompleter:
         role = self._layout.roles.get(name)
         if role is None:
             written = old.definition if old else source.SourceRole(type=names.RoleTypeName(kind))
-            definition = layout.RoleDefinition(
-                name, ((("roles", name), msgspec.structs.replace(written, order=None)),)
-            )
+            definition = layout.RoleDefinition(name, ((("roles", name), msgspec.structs.replace(written, order=None)),))
             role = self._layout.roles[name] = layout.Role(name, definition)
             self._layout.defaults.add(("roles", name))
         role.site, role.server, role.placed_at = site, server, ("roles", name, "server")
@@ -214,19 +206,13 @@ class CoreRoleCompleter:
                 layout.format_name(pattern, site=site.name[:_SITE_CHARACTERS], role=_WORDS.get(kind, kind))
             )
         return next(
-            name
-            for name in candidates
-            if self._is_name_available(name, kind) and name not in self._system.server_of
+            name for name in candidates if self._is_name_available(name, kind) and name not in self._system.server_of
         )
 
-    def _assign_order(
-        self, site: layout.Site, kind: str, master: layout.Site | None, *, is_short: bool
-    ) -> None:
+    def _assign_order(self, site: layout.Site, kind: str, master: layout.Site | None, *, is_short: bool) -> None:
         """Give each role without `order` the number that it runs with. A new role comes after all others."""
         roles = sorted(self._placed.get((site.name, kind), ()), key=lambda role: role.name)
-        open_roles = [
-            r for r in roles if r.definition.field("order") is None and (is_short or r in self._added)
-        ]
+        open_roles = [r for r in roles if r.definition.field("order") is None and (is_short or r in self._added)]
         if not open_roles:
             return
         used = {role.definition.field("order") for role in roles} - {None}

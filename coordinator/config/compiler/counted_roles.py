@@ -68,9 +68,7 @@ def _replace(roles: dict[str, layout.Role], copies: _Copies, collector: findings
         for copy in copies[role]:
             if (other := roles.setdefault(copy_name(key, copy.index), copy)) is not copy:
                 used_by = findings.format_path(other.definition.layers[0][0])
-                message = (
-                    f"the copy {copy_name(role.definition.key, copy.index)} has the same name as {used_by}"
-                )
+                message = f"the copy {copy_name(role.definition.key, copy.index)} has the same name as {used_by}"
                 collector.error("S03", role.definition.path("count"), message, "rename one of the two roles")
 
 

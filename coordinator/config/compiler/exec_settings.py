@@ -14,27 +14,21 @@ def labels(
     listed: dict[findings.Path, source.Exec] = {}
     known: dict[findings.Path, set[str]] = collections.defaultdict(set)
     for name, site in generated.sites.items():
-        layers = (
-            ((*path, "exec"), layer.exec) for path, layer in site.blueprint.layers if layer.exec is not True
-        )
+        layers = (((*path, "exec"), layer.exec) for path, layer in site.blueprint.layers if layer.exec is not True)
         path, setting = next(layers, (("exec",), document.exec))
         if not isinstance(setting, source.Exec):
             continue
         roles = _role_name_aliases(site) if setting.roles else {}
         listed[path] = setting
         known[path].update(*roles.values())
-        allowed = frozenset(
-            role for role, spellings in roles.items() if not spellings.isdisjoint(setting.roles)
-        )
+        allowed = frozenset(role for role, spellings in roles.items() if not spellings.isdisjoint(setting.roles))
         result[name] = exec_policy.SiteExecPermissions(
             setting.user, allowed, setting.upload, frozenset(setting.ports)
         ).labels
     for path, setting in listed.items():
         for index, role in enumerate(setting.roles):
             if role not in known[path]:
-                hint = findings.suggest(
-                    role[:80], sorted(known[path]), "name a role of the site, or remove the entry"
-                )
+                hint = findings.suggest(role[:80], sorted(known[path]), "name a role of the site, or remove the entry")
                 collector.warn(
                     "S06",
                     (*path, "roles", index),

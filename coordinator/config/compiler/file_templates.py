@@ -48,9 +48,7 @@ class _Site(template_values.TemplateObject):
 
     @property
     def roles(self) -> "list[_RoleView]":
-        return _running_roles(
-            self._context, (role for server in self._site.servers.values() for role in server.roles)
-        )
+        return _running_roles(self._context, (role for server in self._site.servers.values() for role in server.roles))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, _Site) and other.name == self.name
@@ -199,9 +197,7 @@ def _query_roles(
     if site_name != "*":
         if site_name not in shared.layout.sites:
             raise jinja2.TemplateRuntimeError(f"there is no site named {site_name!r}")
-        candidates = [
-            role for server in shared.layout.sites[site_name].servers.values() for role in server.roles
-        ]
+        candidates = [role for server in shared.layout.sites[site_name].servers.values() for role in server.roles]
     kind = criteria.get("type")
     return [
         role
@@ -248,7 +244,10 @@ def render_file(context: values.PlaceholderFiller, leaf: parameters.PerRoleValue
     shared.template_steps += meter.steps
     shared.account.template_steps += meter.steps
     if shared.template_steps > sandbox.STEPS_PER_DOCUMENT:
-        message = f"the document's file templates together need too many evaluation steps (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
+        message = (
+            "the document's file templates together need too many evaluation steps (limit "
+            f"{sandbox.STEPS_PER_DOCUMENT:,} steps)"
+        )
         raise layout.LimitError(context.path(), message, "simplify the templates that many roles use")
     result = shared.intern(result, context.path)
     if leaf.filler is placeholders.FillingComponent.SERVER:
@@ -265,9 +264,7 @@ def _render_and_report(
     them.
     """
     text, system = str(leaf.value), context.shared.system
-    rendering = template_warnings.Rendering(
-        system.is_mode_0_3, system.mark_consulted, is_mode_0_5=system.is_mode_0_5
-    )
+    rendering = template_warnings.Rendering(system.is_mode_0_3, system.mark_consulted, is_mode_0_5=system.is_mode_0_5)
     template_warnings.CURRENT.set(rendering)
     try:
         compiled = _compile_template(text, is_mode_0_3=system.is_mode_0_3)
@@ -286,13 +283,14 @@ def _render_and_report(
         return ""
     warnings = rendering.warnings
     late = next((warning for warning in warnings if warning.rejection), None)
-    if late and not any(
-        _matches_sample_rendering(context, leaf, compiled, result, n) for n in template_samples.SETS
-    ):
+    if late and not any(_matches_sample_rendering(context, leaf, compiled, result, n) for n in template_samples.SETS):
         _report_unevaluable_line(context, text, late)
         return ""
     for number in compiled.doubtful_comments:
-        message = f"the `{{#` on line {number} of the file template starts a comment, which removes all text up to the next `#}}`"
+        message = (
+            f"the `{{#` on line {number} of the file template starts a comment, which removes all text "
+            "up to the next `#}`"
+        )
         hint = "to keep the text, put it between {% raw %} and {% endraw %}"
         context.error(_line_text(text, number), message, hint, severity="warning")
     for warning in warnings:
@@ -357,9 +355,7 @@ def _matches_sample_rendering(
     finally:
         context.shared.sample_steps += meter.steps
     filled = late_values.fill_placement
-    return filled(filled(wanted)) == filled(
-        filled(result)
-    )  # the value of a variable may have placeholders too
+    return filled(filled(wanted)) == filled(filled(result))  # the value of a variable may have placeholders too
 
 
 def _report_unevaluable_line(
@@ -397,6 +393,4 @@ def _report_undefined(context: values.PlaceholderFiller, line: str, name: str) -
     hint = context.shared.collector.suggest(
         name, [other for other in known if other != name], "define the variable under `variables`"
     )
-    context.error(
-        line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint
-    )
+    context.error(line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint)

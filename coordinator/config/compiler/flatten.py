@@ -157,9 +157,7 @@ class _Flattener:
         self._shared = shared
         self._catalogue = catalogue
         self._source = shared.document
-        self._templates = {
-            name: role_templates.to_flat(template) for name, template in self._source.templates.items()
-        }
+        self._templates = {name: role_templates.to_flat(template) for name, template in self._source.templates.items()}
         self._origins = origins.Origins(
             msgspec.structs.replace(self._source, templates=written_templates), shared.layout
         )
@@ -182,9 +180,7 @@ class _Flattener:
         sections = {name: getattr(self._source, name) for name in model.Document.__struct_fields__}
         sections |= {
             "templates": templates,
-            "sites": {
-                name: self._site(site, commands.get(name, {})) for name, site in generated.sites.items()
-            },
+            "sites": {name: self._site(site, commands.get(name, {})) for name, site in generated.sites.items()},
             "servers": defaults.with_placeholder_address(
                 {name: self._server(server) for name, server in generated.servers.items()}, generated
             ),
@@ -203,9 +199,7 @@ class _Flattener:
             if self._source.grants:
                 grant_checks.Checker(document, self._shared, self._origins, self._catalogue).check()
                 document = grant_checks.force_no_new_privileges(document, self._source.grants)
-        schema = (
-            model.SOURCE_SCHEMA if any(second_schema.paths_requiring_schema_2(document)) else model.SCHEMA
-        )
+        schema = model.SOURCE_SCHEMA if any(second_schema.paths_requiring_schema_2(document)) else model.SCHEMA
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
     def _record_omitted_roles(self) -> None:
@@ -290,14 +284,15 @@ class _Flattener:
                 name, number = str(path[-1]), 1
                 while name in self._templates:
                     if owner := self._granted_owner(name):
-                        message = f"the grant of {owner} does not allow the template name {name}, which {findings.format_path(path)} already uses"
+                        message = (
+                            f"the grant of {owner} does not allow the template name {name}, which "
+                            f"{findings.format_path(path)} already uses"
+                        )
                         own = source.template_path(self._source, name)
                         self._shared.collector.error(grants.RULE, own, message, "rename the template")
                     number += 1
                     name = f"{path[-1]}-{number}"
-                self._templates[name] = model.Template(
-                    role.type, params=parameters.with_file_templates(role.params)
-                )
+                self._templates[name] = model.Template(role.type, params=parameters.with_file_templates(role.params))
                 self._origins.templates[name] = path
                 yield path, name
 
@@ -314,9 +309,7 @@ class _Flattener:
             self._check_run_on(definition, self._shapes[definition])
         return self._shapes[definition]
 
-    def _build_shared_settings(
-        self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]
-    ) -> _Shape:
+    def _build_shared_settings(self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]) -> _Shape:
         own: parameters.Params = {}
         for layer in reversed(layers):
             own = parameters.overlay(own, parameters.with_file_templates(layer))
@@ -384,11 +377,7 @@ class _Flattener:
         value = context.value(leaf.value, leaf.filler, typed=typed)
         if shape.kind in parameters.PROGRAM_TYPES and _is_indexed_probe_port(leaf, value):
             return int(value)
-        return (
-            context.expand_short_names(leaf.keys[0], value)
-            if shape.kind in parameters.PROGRAM_TYPES
-            else value
-        )
+        return context.expand_short_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
 
     def _group(self, context: values.PlaceholderFiller, shape: _Shape) -> str | None:
         """Return the name of the role's group in the flat document, or None if the name in the source stays as it
@@ -423,9 +412,7 @@ class _Flattener:
         """Return the role templates of the flat document. If more than half of a template's roles have the same
         value for a parameter, the template gets that value.
         """
-        votes: dict[tuple[str | None, parameters.Keys], dict[object, list[Any]]] = collections.defaultdict(
-            dict
-        )
+        votes: dict[tuple[str | None, parameters.Keys], dict[object, list[Any]]] = collections.defaultdict(dict)
         for item, roles in collections.Counter(filled).items():
             for leaf, value, hashed in zip(item.shape.leaves, item.values, item.hashed, strict=True):
                 if leaf.inherited:
@@ -453,9 +440,7 @@ class _Flattener:
         templates, owners = self._source.templates, source.template_owners(self._source)
         omitted = {role.definition.field("like") for role in self._shared.layout.omitted}
         concerned = {owners[name] for name in omitted if name in owners}
-        return omitted | {
-            name for name, one in templates.items() if one.runs_with and owners[name] in concerned
-        }
+        return omitted | {name for name, one in templates.items() if one.runs_with and owners[name] in concerned}
 
     def _unused_shared_templates(self, filled: list[_FilledParams], extended: set[str | None]) -> set[str]:
         """Return the top-level templates that nothing uses, and warn about them. A document with grants omits them, or
@@ -469,9 +454,7 @@ class _Flattener:
             self._shared.collector.warn("S06", ("templates", name), f"no role uses the template {name}")
         return unused
 
-    def _flat_role(
-        self, role: layout.Role, item: _FilledParams, templates: Mapping[str, model.Template]
-    ) -> model.Role:
+    def _flat_role(self, role: layout.Role, item: _FilledParams, templates: Mapping[str, model.Template]) -> model.Role:
         if item not in self._flat:
             self._flat[item] = self._with_own_values(item, templates)
         flat, size = self._flat[item]
@@ -480,9 +463,7 @@ class _Flattener:
             raise values.too_large_error(role.definition.layers[-1][0])
         return flat if role.order is None else msgspec.structs.replace(flat, order=role.order)
 
-    def _with_own_values(
-        self, item: _FilledParams, templates: Mapping[str, model.Template]
-    ) -> tuple[model.Role, int]:
+    def _with_own_values(self, item: _FilledParams, templates: Mapping[str, model.Template]) -> tuple[model.Role, int]:
         """Return a flat role with the values that differ from its template, and a lower bound of its size."""
         shape, role = item.shape, item.shape.role
         params, size = role.params, shape.size
@@ -569,9 +550,7 @@ def _differs(common: object, value: object) -> bool:
 def _flat_template(template: model.Template, common: list[tuple[parameters.Keys, Any]]) -> model.Template:
     params = template.params
     unused = [
-        (keys, msgspec.UNSET)
-        for keys, value in parameters.walk(params)
-        if isinstance(value, parameters.FileTemplate)
+        (keys, msgspec.UNSET) for keys, value in parameters.walk(params) if isinstance(value, parameters.FileTemplate)
     ]
     for keys, value in (*unused, *common):
         params = parameters.with_value(params, keys, value)

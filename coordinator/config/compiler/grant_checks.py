@@ -63,9 +63,7 @@ def check_declarations(document: source.SourceDocument, collector: findings.Find
             for owner, other in prefixes:
                 if upward_keys.overlap(upward_keys.absolute(prefix), upward_keys.absolute(other)):
                     message = f"the prefix {prefix!r} in the grant of {name} overlaps {other!r} in the grant of {owner}"
-                    hint = (
-                        "give each application its own prefixes; {site} and {server} can stand for any name"
-                    )
+                    hint = "give each application its own prefixes; {site} and {server} can stand for any name"
                     collector.error(grants.RULE, ("grants", name, "keys", index), message, hint)
         prefixes += [(name, prefix) for prefix in grant.keys]
 
@@ -87,15 +85,16 @@ def _check_section_size(name: str, section: source.SourceApplication) -> None:
 def check_share(application: str, things: str, number: int, limit: int, path: Path) -> None:
     """Raise `LimitError` if a granted application uses more than `limit` things."""
     if number > limit:
-        message = f"the application {application} needs too many {things}: at least {number:,} (limit {limit:,} for an application with a grant)"
+        message = (
+            f"the application {application} needs too many {things}: at least {number:,} (limit {limit:,} for an "
+            "application with a grant)"
+        )
         raise layout.LimitError(path, message)
 
 
 def check_work(application: str, steps: int, filled_values: int, path: Path) -> None:
     """Raise `LimitError` if a granted application has used more than its share of the compiler's work."""
-    check_share(
-        application, "placeholders and list items", filled_values, values.VALUES // grants.SHARE, path
-    )
+    check_share(application, "placeholders and list items", filled_values, values.VALUES // grants.SHARE, path)
     if steps:
         from coordinator.config.compiler import sandbox  # noqa: PLC0415 Jinja takes 30 ms to import
 
@@ -155,8 +154,7 @@ class Checker:
         for name in sorted(self._grants.keys() & self._source.applications.keys()):
             self._check_section(name)
             size = sum(
-                len(msgspec.json.encode(self._flat.templates[one]))
-                for one in self._flat.applications[name].templates
+                len(msgspec.json.encode(self._flat.templates[one])) for one in self._flat.applications[name].templates
             )
             limit = limits.DOCUMENT_BYTES // grants.SHARE
             check_share(name, "bytes", sizes[name] + size, limit, ("applications", name))
@@ -172,7 +170,9 @@ class Checker:
             return
         if "user" not in placed.params:
             path = self._origins.role_value_path(role, ("params", "user"))
-            message = f"the grant of {name} requires `user`, because the program would otherwise run as the server agent"
+            message = (
+                f"the grant of {name} requires `user`, because the program would otherwise run as the server agent"
+            )
             self._collector.error(
                 grants.RULE, path, message, grants.user_hint(holder), subject=values.error_subject_of(role)
             )
@@ -267,9 +267,7 @@ class Checker:
             ((secret_references.PARAMETER, key, secret_references.SOURCE), name)
             for key, name, _pin in secret_references.entries(params)
         ]
-        artifacts = (
-            params.get(artifact_references.PARAMETER) if placed.type in artifact_references.TYPES else None
-        )
+        artifacts = params.get(artifact_references.PARAMETER) if placed.type in artifact_references.TYPES else None
         for key, name in artifacts.items() if isinstance(artifacts, Mapping) else ():
             used.append(((artifact_references.PARAMETER, key), str(name)))
         for below, name in used:
@@ -277,13 +275,13 @@ class Checker:
                 path = self._origins.role_value_path(role, ("params", *below))
                 self._reject_foreign_use(owner, path, _describe(below, name), subject)
 
-    def _check_foreign_user(
-        self, path: Path, below: Path, user: str, subject: findings.Subject | None = None
-    ) -> None:
+    def _check_foreign_user(self, path: Path, below: Path, user: str, subject: findings.Subject | None = None) -> None:
         if owner := self._owner_of_user.get(user):
             self._reject_foreign_use(owner, path, _describe(below, user), subject)
         elif user.isdigit() and user.strip("0"):
-            message = f"the user {user[:_SHOWN_CHARACTERS]} is a number, so it is not known whether a grant has the same user"
+            message = (
+                f"the user {user[:_SHOWN_CHARACTERS]} is a number, so it is not known whether a grant has the same user"
+            )
             self._collector.add(
                 findings.Finding(grants.RULE, "warning", path, message, "write the user's name"), subject
             )
@@ -292,9 +290,7 @@ class Checker:
         owner, slash, _rest = name.partition("/")
         return owner if slash and owner in self._grants else ""
 
-    def _reject_foreign_use(
-        self, owner: str, path: Path, value: str, subject: findings.Subject | None = None
-    ) -> None:
+    def _reject_foreign_use(self, owner: str, path: Path, value: str, subject: findings.Subject | None = None) -> None:
         message = f"{value} belongs to the grant of {owner}, so nothing outside that application may use it"
         self._collector.error(grants.RULE, path, message, "use a name that no grant covers", subject=subject)
 
@@ -303,9 +299,7 @@ class Checker:
         document = self._source
         settings: list[tuple[Path, object]] = [(("exec",), document.exec)]
         for section in ("site_templates", "sites"):
-            settings += [
-                ((section, key, "exec"), one.exec) for key, one in getattr(document, section).items()
-            ]
+            settings += [((section, key, "exec"), one.exec) for key, one in getattr(document, section).items()]
         for path, setting in settings:
             if isinstance(setting, source.Exec):
                 self._check_foreign_user((*path, "user"), ("exec", "user"), setting.user)
@@ -331,12 +325,8 @@ class Checker:
                     self._shared.layout.roles[placed.name],
                 )
                 if placed.enabled and name in self._grants and role.anchor is None:
-                    message = (
-                        f"the grant of {name} does not allow {placed.name} on {server}, which runs {use}"
-                    )
-                    self._collector.error(
-                        grants.RULE, role.placed_at, message, "place the role on another server"
-                    )
+                    message = f"the grant of {name} does not allow {placed.name} on {server}, which runs {use}"
+                    self._collector.error(grants.RULE, role.placed_at, message, "place the role on another server")
 
 
 def _fill(context: values.PlaceholderFiller, name: str, value: object) -> object:
@@ -353,11 +343,7 @@ def _is_unfilled(violation: grants.Violation) -> bool:
 
 
 def _describe(path: Path, value: object) -> str:
-    text = (
-        value
-        if isinstance(value, str) and value.isprintable() and value
-        else msgspec.json.encode(value).decode()
-    )
+    text = value if isinstance(value, str) and value.isprintable() and value else msgspec.json.encode(value).decode()
     shown = text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}..."
     return f"`{findings.format_path(path)[:_SHOWN_CHARACTERS]}: {shown}`"
 
@@ -380,13 +366,9 @@ def force_no_new_privileges(flat: model.Document, granted: grants.Grants) -> mod
     """
     variable = model.NO_NEW_PRIVILEGES_VARIABLE
     templates, roles = dict(flat.templates), dict(flat.roles)
-    owned = {
-        one for name in granted.keys() & flat.applications.keys() for one in flat.applications[name].templates
-    }
+    owned = {one for name in granted.keys() & flat.applications.keys() for one in flat.applications[name].templates}
     for name in owned:
-        if isinstance(
-            templates[name].params.get("environment"), dict | None
-        ):  # otherwise, rule S18 rejects its roles
+        if isinstance(templates[name].params.get("environment"), dict | None):  # otherwise, rule S18 rejects its roles
             params = parameters.with_value(templates[name].params, ("environment", variable), "1")
             templates[name] = msgspec.structs.replace(templates[name], params=params)
     for name, role in flat.roles.items():

@@ -51,9 +51,7 @@ def _is_known(match: re.Match[str]) -> bool:
     return f"{match['kind']}{':' if match['argument'] else ''}" in placeholders.known_names()
 
 
-def _substitute(
-    text: str, placeholder: Callable[[re.Match[str]], str], plain: Callable[[str], str] = str
-) -> str:
+def _substitute(text: str, placeholder: Callable[[re.Match[str]], str], plain: Callable[[str], str] = str) -> str:
     pieces, end = [], 0
     for match in find_unresolved_placeholders(text):
         pieces += [plain(text[end : match.start()]), placeholder(match)]
@@ -81,7 +79,8 @@ def placeholder_error(operation: str, match: re.Match[str]) -> template_values.H
     else:
         hint = "print the value unchanged; to calculate with a value, define it as a variable"
     return template_values.HintedError(
-        f"{operation} cannot be applied to {match[0]}, because the value is filled in only after the template has been rendered",
+        f"{operation} cannot be applied to {match[0]}, because the value is filled in only after the "
+        "template has been rendered",
         hint,
     )
 

@@ -210,11 +210,7 @@ def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
         *(role.server.scopes if role.server else ()),
         *(role.site.application_scopes.get(owner, ()) if role.site and owner is not None else ()),
         *(role.site.scopes if role.site else ()),
-        *(
-            ()
-            if owner is None
-            else _variable_scopes([(("applications", owner), document.applications[owner])])
-        ),
+        *(() if owner is None else _variable_scopes([(("applications", owner), document.applications[owner])])),
         (("variables",), document.variables),
     )
 
@@ -222,9 +218,7 @@ def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
 def check_count(things: str, number: int, limit: int, path: Path) -> None:
     """Raise `LimitError` if the document expands to more than `limit` things."""
     if number > limit:
-        raise LimitError(
-            path, f"the document expands to too many {things}: at least {number:,} (limit {limit:,})"
-        )
+        raise LimitError(path, f"the document expands to too many {things}: at least {number:,} (limit {limit:,})")
 
 
 def _inherited_settings_bytes(layer: source.SiteTemplate) -> int:
@@ -264,9 +258,7 @@ class _Builder:
                 (path,),
                 _variable_scopes([(path, settings)]),
             )
-        definitions = [
-            RoleDefinition(name, ((("roles", name), role),)) for name, role in document.roles.items()
-        ]
+        definitions = [RoleDefinition(name, ((("roles", name), role),)) for name, role in document.roles.items()]
         for definition in definitions:
             self._add_top_level_role(definition)
         for name, blueprint in blueprints.items():
@@ -274,9 +266,7 @@ class _Builder:
         self._place_top_level_structure()
         for site in self._layout.sites.values():
             self._generate_run_on_roles(site.blueprint.roles.values(), site.servers.values(), of_site=True)
-        self._generate_run_on_roles(
-            definitions, [s for s in self._layout.servers.values() if s.site], of_site=False
-        )
+        self._generate_run_on_roles(definitions, [s for s in self._layout.servers.values() if s.site], of_site=False)
         self._warn_of_unused_templates()
         return self._layout
 
@@ -293,9 +283,7 @@ class _Builder:
                 check_count("roles", roles, limits.ROLES, ("sites", name))
                 check_count("servers", servers, limits.SERVERS, ("sites", name))
                 sizes |= {
-                    path: _inherited_settings_bytes(layer)
-                    for path, layer in blueprint.layers
-                    if path not in sizes
+                    path: _inherited_settings_bytes(layer) for path, layer in blueprint.layers if path not in sizes
                 }
                 size += sum(sizes[path] for path, _layer in blueprint.layers)
                 check_count("bytes", size, limits.DOCUMENT_BYTES, ("sites", name))
@@ -308,9 +296,7 @@ class _Builder:
         for name in sorted(self._document.site_templates):
             self._resolve_site_template(name, (), ())
 
-    def _resolve_site_template(
-        self, name: str, path: Path, chain: tuple[str, ...]
-    ) -> ResolvedSiteTemplate | None:
+    def _resolve_site_template(self, name: str, path: Path, chain: tuple[str, ...]) -> ResolvedSiteTemplate | None:
         """Return a site template together with everything that it inherits. If the template does not exist or
         inherits from itself, report an error and return None.
         """
@@ -325,9 +311,7 @@ class _Builder:
             return None
         if name not in self._blueprints:
             self._check_depth(len(chain), path)
-            self._blueprints[name] = self._blueprint(
-                ("site_templates", name), templates[name], (*chain, name)
-            )
+            self._blueprints[name] = self._blueprint(("site_templates", name), templates[name], (*chain, name))
         return self._blueprints[name]
 
     def _check_depth(self, depth: int, path: Path) -> None:
@@ -337,9 +321,7 @@ class _Builder:
                 f"the inheritance chain of site templates is too long (limit {limits.NESTING})",
             )
 
-    def _blueprint(
-        self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]
-    ) -> ResolvedSiteTemplate | None:
+    def _blueprint(self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]) -> ResolvedSiteTemplate | None:
         base = (
             ResolvedSiteTemplate()
             if layer.like is None
@@ -358,9 +340,7 @@ class _Builder:
         places = {key: place for key, place in base.places.items() if key in roles}
         return ResolvedSiteTemplate(layers, roles, places | dict(self._placements(path, layer, roles)))
 
-    def _check_removed_servers(
-        self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate
-    ) -> None:
+    def _check_removed_servers(self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate) -> None:
         for key in (key for key, server in layer.servers.items() if server is None):
             inherited = {name for _path, below in base.layers for name in (*below.servers, *below.structure)}
             if key not in inherited:
@@ -368,24 +348,18 @@ class _Builder:
                 message = f"there is no inherited server named {key!r} to remove"
                 self._collector.error("S08", (*path, "servers", key), message, hint)
 
-    def _roles(
-        self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate
-    ) -> dict[str, RoleDefinition]:
+    def _roles(self, path: Path, layer: source.SiteTemplate, base: ResolvedSiteTemplate) -> dict[str, RoleDefinition]:
         roles = dict(base.roles)
         for key, role in layer.roles.items():
             inherited, role_path = roles.get(key), (*path, "roles", key)
             if inherited is None and (role is None or (role.type is None and role.like is None)):
                 hint = self._collector.suggest(key, base.roles, "to add a role, give it a `type` or `like`")
                 message = f"there is no inherited role named {key!r} to change or remove"
-                self._collector.error(
-                    "S08", role_path, message if base.layers else f"the role {key} has no type", hint
-                )
+                self._collector.error("S08", role_path, message if base.layers else f"the role {key} has no type", hint)
             if role is None:
                 roles.pop(key, None)
             else:
-                roles[key] = RoleDefinition(
-                    key, ((role_path, role), *(inherited.layers if inherited else ()))
-                )
+                roles[key] = RoleDefinition(key, ((role_path, role), *(inherited.layers if inherited else ())))
         return roles
 
     def _placements(
@@ -416,7 +390,10 @@ class _Builder:
         if definition.field("run_on") is not None:
             return
         if definition.field("name") is not None:
-            message = "this role cannot have `name`, because `name` applies only to roles that a site defines and to roles with `run_on`"
+            message = (
+                "this role cannot have `name`, because `name` applies only to roles that a site "
+                "defines and to roles with `run_on`"
+            )
             self._collector.error(
                 "S03",
                 definition.path("name"),
@@ -426,15 +403,11 @@ class _Builder:
         self._layout.roles[definition.key] = Role(definition.key, definition)
 
     def _site(self, name: str, blueprint: ResolvedSiteTemplate) -> None:
-        labels = {
-            key: text for _path, layer in reversed(blueprint.layers) for key, text in layer.labels.items()
-        }
+        labels = {key: text for _path, layer in reversed(blueprint.layers) for key, text in layer.labels.items()}
         site = self._layout.sites[name] = Site(name, blueprint, labels, _variable_scopes(blueprint.layers))
         site.type, site.domains = blueprint.field("type"), blueprint.field("domains")
         site.former = self._document.sites[names.SiteName(name)].former
-        entries = {
-            key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()
-        }
+        entries = {key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()}
         for key, entry in entries.items():
             if entry is not None:
                 self._server(site, key)
@@ -464,7 +437,8 @@ class _Builder:
                 self._collector.error(
                     "S05",
                     (*removed_at, "servers", server_key),
-                    f"the server {server_key} is removed, but `structure` still places {wording.listing(keys)} on that server",
+                    f"the server {server_key} is removed, but `structure` still places "
+                    f"{wording.listing(keys)} on that server",
                     f"place these roles on another server, or remove them too, as in `roles: {{{keys[0]}: null}}`",
                     subject=findings.Subject(site.name),
                 )
@@ -473,7 +447,8 @@ class _Builder:
             self._collector.error(
                 "S05",
                 ("sites", site.name, "servers") if users and path[0] != "sites" else path,
-                f"the site {site.name} has no server {server_key!r}, but `structure` places {wording.listing(keys)} on that server",
+                f"the site {site.name} has no server {server_key!r}, but `structure` places "
+                f"{wording.listing(keys)} on that server",
                 f"add `{server_key}: ADDRESS` to the site's `servers`, or place these roles on another server",
                 subject=findings.Subject(site.name),
             )
@@ -501,9 +476,7 @@ class _Builder:
         settings = layers[0][1] if len(layers) == 1 else _merged_server([layer for _path, layer in layers])
         is_plain = not pattern[1] and self._has_plain_name(site, key, settings)
         pattern_used = ("{server}", ()) if is_plain else pattern
-        name = self._name(
-            pattern_used, site=self._site_name_for_server(site, pattern_used[0], key), server=key
-        )
+        name = self._name(pattern_used, site=self._site_name_for_server(site, pattern_used[0], key), server=key)
         server = site.servers[key] = Server(
             name, settings, tuple(path for path, _ in layers), _variable_scopes(layers), site
         )
@@ -524,9 +497,7 @@ class _Builder:
             for name in (current, *former):
                 if format_name(pattern, site=name, server=key) in known.structure.get(current, ()):
                     if name != site.name:
-                        site.former = tuple(
-                            one for one in dict.fromkeys((*site.former, *former)) if one != site.name
-                        )
+                        site.former = tuple(one for one in dict.fromkeys((*site.former, *former)) if one != site.name)
                         self._system.is_consulted = True
                     return name
         return site.name
@@ -538,9 +509,7 @@ class _Builder:
         if INTERFACE in settings.interfaces:
             message = f"the server has both `address` and the interface {INTERFACE}, which mean the same"
             self._collector.error("S07", (*path, "address"), message, "remove one of the two")
-        return msgspec.structs.replace(
-            settings, interfaces={**settings.interfaces, INTERFACE: settings.address}
-        )
+        return msgspec.structs.replace(settings, interfaces={**settings.interfaces, INTERFACE: settings.address})
 
     def _has_plain_name(self, site: Site, key: str, settings: source.SiteServer) -> bool:
         """Return whether a server without a naming pattern is named `key` instead of `{site}-{key}`.
@@ -564,16 +533,12 @@ class _Builder:
     def _name(self, pattern: tuple[str, Path], **words: str) -> str:
         name = format_name(pattern[0], **words)
         if len(name) > limits.NODE_NAME_CHARACTERS:  # rule S03 reports names that are only a little too long
-            message = (
-                f"the generated name {name[:40]!r}... is too long (limit {limits.NAME_CHARACTERS} characters)"
-            )
+            message = f"the generated name {name[:40]!r}... is too long (limit {limits.NAME_CHARACTERS} characters)"
             raise LimitError(pattern[1] or ("sites", words["site"]), message)
         if "{" in name and (unknown := _WORD.search(name)):
             message = f"the placeholder {unknown[0]} is not available in this naming pattern"
             hint = f"use {' and '.join(f'{{{word}}}' for word in words)}"
-            self._collector.add(
-                findings.WordFinding("S03", "error", pattern[1], message, hint, word=unknown[0])
-            )
+            self._collector.add(findings.WordFinding("S03", "error", pattern[1], message, hint, word=unknown[0]))
         return name
 
     def _add_role(self, role: Role) -> None:
@@ -583,9 +548,7 @@ class _Builder:
                 "role", role.name, (role.definition.path("name"), other.definition.layers[0][0]), role.site
             )
 
-    def _report_name_collision(
-        self, thing: str, name: str, paths: tuple[Path, Path], site: Site | None
-    ) -> None:
+    def _report_name_collision(self, thing: str, name: str, paths: tuple[Path, Path], site: Site | None) -> None:
         if "{" in name:  # the pattern itself has been reported
             return
         self._collector.error(

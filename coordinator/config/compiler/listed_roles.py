@@ -45,9 +45,7 @@ def place(
     return core
 
 
-def _listed(
-    generated: layout.Layout, collector: findings.Findings
-) -> Iterator[tuple[layout.Site, str, Listing]]:
+def _listed(generated: layout.Layout, collector: findings.Findings) -> Iterator[tuple[layout.Site, str, Listing]]:
     for _name, server in sorted(generated.servers.items()):
         keys = server.settings.roles if isinstance(server.settings, source.SiteServer) else None
         seen = set()

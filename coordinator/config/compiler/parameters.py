@@ -128,9 +128,7 @@ def fillable_values(kind: str, params: Params) -> Iterator[tuple[Keys, Any, plac
     for keys, value in walk(params):
         if keys in on_server:
             yield keys, value, placeholders.FillingComponent.SERVER
-        elif not (program and keys[0] == "files" and keys[2:] == ("text",)) or isinstance(
-            value, FileTemplate
-        ):
+        elif not (program and keys[0] == "files" and keys[2:] == ("text",)) or isinstance(value, FileTemplate):
             yield keys, value, placeholders.FillingComponent.COMPILER
 
 
@@ -173,7 +171,6 @@ class PlaceholderScanner:
             return isinstance(value, FileTemplate) or ("{" in value and bool(self.text(value, filler).slots))
         if isinstance(value, list | dict):
             return any(
-                self.has_placeholders(item, filler)
-                for item in (value.values() if isinstance(value, dict) else value)
+                self.has_placeholders(item, filler) for item in (value.values() if isinstance(value, dict) else value)
             )
         return False

@@ -19,9 +19,7 @@ from coordinator.config import findings, model
 from coordinator.config.compiler import layout, placeholders, running, source, values
 
 
-def with_former_names(
-    document: source.SourceDocument, system: running.RunningSystemLookup
-) -> source.SourceDocument:
+def with_former_names(document: source.SourceDocument, system: running.RunningSystemLookup) -> source.SourceDocument:
     """Return the document with `former` set for each site that continues a site of the running system."""
     if not any(site.like or site.servers for site in document.sites.values()):
         return document
@@ -72,7 +70,9 @@ def _match_sites_by_address(
 def _addresses(
     document: source.SourceDocument, system: running.RunningSystemLookup
 ) -> dict[names.SiteName, frozenset[str]]:
-    """Return the addresses of each site whose servers are all unknown to the system. Errors are left to the compilation."""
+    """Return the addresses of each site whose servers are all unknown to the system. Errors are left to the
+    compilation.
+    """
     collector = findings.Findings()
     servers = system.untracked_document.servers
     try:
@@ -87,8 +87,7 @@ def _addresses(
             )
             for name, site in generated.sites.items()
             if all(
-                one.name not in servers and one.name != key and key not in servers
-                for key, one in site.servers.items()
+                one.name not in servers and one.name != key and key not in servers for key, one in site.servers.items()
             )
         }
     except layout.LimitError:

@@ -69,9 +69,7 @@ class RunningSystemLookup:
     @functools.cached_property
     def master(self) -> str | None:
         """The name of the master site, or None if there is no system."""
-        return next(
-            (name for name, site in self.document.sites.items() if site.type != "communication"), None
-        )
+        return next((name for name, site in self.document.sites.items() if site.type != "communication"), None)
 
     @functools.cached_property
     def site_of(self) -> Mapping[str, str]:
@@ -88,10 +86,7 @@ class RunningSystemLookup:
     def type_of(self) -> Mapping[names.RoleName, str]:
         """The type of each role."""
         templates = {name: template.type for name, template in self.document.templates.items()}
-        return {
-            name: role.type or templates.get(role.like or "") or ""
-            for name, role in self.document.roles.items()
-        }
+        return {name: role.type or templates.get(role.like or "") or "" for name, role in self.document.roles.items()}
 
     def core_roles(self, site: str | None, kind: str) -> Sequence[CoreRole]:
         """Return the roles of a core type on a site, sorted by name."""
@@ -100,9 +95,7 @@ class RunningSystemLookup:
     @functools.cached_property
     def _core_roles(self) -> Mapping[tuple[str, str], list[CoreRole]]:
         document = self.document
-        roles = {
-            name: document.roles[name] for name, kind in self.type_of.items() if kind in model.CORE_TYPES
-        }
+        roles = {name: document.roles[name] for name, kind in self.type_of.items() if kind in model.CORE_TYPES}
         expanded = expansion.expand(msgspec.structs.replace(document, roles=roles), referring=False)
         running = {name: placed for name, placed in sorted(expanded.roles.items()) if placed.running}
         alone = {name: _role_with_template_merged(document, placed) for name, placed in running.items()}

@@ -53,9 +53,7 @@ class StepCounter:
         """
         self.steps += steps
         if self.steps > STEPS:
-            raise LimitExceededError(
-                f"the file template needs too many evaluation steps (limit {STEPS:,} steps)"
-            )
+            raise LimitExceededError(f"the file template needs too many evaluation steps (limit {STEPS:,} steps)")
 
 
 METER: contextvars.ContextVar[StepCounter] = contextvars.ContextVar("meter")
@@ -75,14 +73,14 @@ class Function:
 
 
 def _check_size(size: int, *, is_text: bool = True) -> None:
-    """Reject a value that is too large. A meter can raise the limit only for text, whose characters cost little memory."""
+    """Reject a value that is too large. A meter can raise the limit only for text, whose characters cost
+    little memory.
+    """
     if size > limits.STRING_BYTES:
         meter = METER.get(None)
         limit = meter.size_limit if meter is not None and is_text else limits.STRING_BYTES
         if size > limit:
-            raise LimitExceededError(
-                f"the file template builds a value that is too large (limit {limit:,} characters)"
-            )
+            raise LimitExceededError(f"the file template builds a value that is too large (limit {limit:,} characters)")
 
 
 def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
@@ -154,11 +152,7 @@ def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -
     elif name in {"join", "indent", "tojson"}:
         width = max((other if isinstance(other, int) else len(str(other)) for other in others), default=0)
         repeats = (
-            len(value)
-            if name == "join"
-            else len(str(value).splitlines())
-            if name == "indent"
-            else len(str(value))
+            len(value) if name == "join" else len(str(value).splitlines()) if name == "indent" else len(str(value))
         )
         _check_size(max(repeats, 1) * width)
 
@@ -199,16 +193,12 @@ class _StepCountInserter(visitor.NodeTransformer):
         if isinstance(node, nodes.Filter) and node.name.startswith("_") and not _is_spelled_number(node):
             raise jinja2.TemplateAssertionError(f"No filter named {node.name!r}.", node.lineno)
         if isinstance(node, nodes.For) and node.recursive:
-            raise jinja2.TemplateSyntaxError(
-                "recursive loops are not supported; use a macro instead", node.lineno
-            )
+            raise jinja2.TemplateSyntaxError("recursive loops are not supported; use a macro instead", node.lineno)
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
             node.iter = template_dialect.apply_filter("_looped", node.iter, nodes.Const(_step_cost(node)))
         elif isinstance(node, nodes.Macro | nodes.CallBlock):
-            node.body.insert(
-                0, nodes.ExprStmt(template_dialect.apply_filter("_spend", nodes.Const(_step_cost(node))))
-            )
+            node.body.insert(0, nodes.ExprStmt(template_dialect.apply_filter("_spend", nodes.Const(_step_cost(node)))))
         elif isinstance(node, nodes.Output | nodes.Concat):
             node.nodes = [template_dialect.apply_filter("_weighed", child) for child in node.nodes]
         elif isinstance(node, nodes.Operand | nodes.Compare):
@@ -222,9 +212,7 @@ def _is_spelled_number(node: nodes.Filter) -> bool:
     """Return whether the lexer has inserted a filter. A template must not call the other internal filters, because
     they are not metered and can take back steps.
     """
-    return node.name == "_spelled" and all(
-        isinstance(child, nodes.Const) for child in node.iter_child_nodes()
-    )
+    return node.name == "_spelled" and all(isinstance(child, nodes.Const) for child in node.iter_child_nodes())
 
 
 def _builds_a_value(node: nodes.Expr) -> bool:
@@ -268,9 +256,7 @@ class _Environment(template_dialect.Environment):
         return getattr(obj, "__name__", "") in METHODS and hasattr(obj, "__self__")
 
     def is_safe_attribute(self, obj: object, attr: str, value: object) -> bool:
-        return super().is_safe_attribute(obj, attr, value) and (
-            not callable(value) or self.is_safe_callable(value)
-        )
+        return super().is_safe_attribute(obj, attr, value) and (not callable(value) or self.is_safe_callable(value))
 
     def wrap_str_format(self, value: object) -> None:  # noqa: ARG002 `str.format` is not among the methods
         return None
@@ -295,20 +281,15 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         optimized=False,
         finalize=template_values.to_output,
     )
-    environment.filters = {
-        name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS
-    }
-    environment.filters |= {
-        name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()
-    }
+    environment.filters = {name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS}
+    environment.filters |= {name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()}
     environment.filters |= {
         "_weighed": _prevent_constant_folding(_charge_size),
         "_looped": _prevent_constant_folding(_metered_loop),
         "_spend": _prevent_constant_folding(lambda steps: METER.get().spend(steps)),
     }
     environment.tests = {
-        name: _metered(name, template_filters.adapted_test(name, test))
-        for name, test in environment.tests.items()
+        name: _metered(name, template_filters.adapted_test(name, test)) for name, test in environment.tests.items()
     }
     environment.globals = {"range": Function(_range), "namespace": Function(_Namespace)}
     return environment

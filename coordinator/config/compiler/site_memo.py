@@ -86,9 +86,7 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
         )
         scopes = (site.scopes, site.application_scopes, [server.scopes for server in site.servers.values()])
         own = b"".join([complete[role.definition] for role in roles])
-        sites[name] = _digest(
-            outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", "")
-        )
+        sites[name] = _digest(outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", ""))
     outlines[None] = _digest(outlines, _role_fingerprint_input(by_site[None], visible))
     applications = {name: (one.variables, list(one.templates)) for name, one in document.applications.items()}
     common = _digest(
@@ -105,13 +103,8 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
     return Fingerprints(common, sites, outlines)
 
 
-def _role_fingerprint_input(
-    roles: Iterable[layout.Role], visible: Mapping[layout.RoleDefinition, bytes]
-) -> object:
-    return [
-        (role.name, role.server and role.server.name, role.of_site, visible[role.definition])
-        for role in roles
-    ]
+def _role_fingerprint_input(roles: Iterable[layout.Role], visible: Mapping[layout.RoleDefinition, bytes]) -> object:
+    return [(role.name, role.server and role.server.name, role.of_site, visible[role.definition]) for role in roles]
 
 
 def _is_self_contained_site(site: layout.Site, roles: Iterable[layout.Role]) -> bool:

@@ -39,12 +39,8 @@ class Selection(_Struct, frozen=True):
 class Names(_Struct, frozen=True):
     """Patterns for the names of the servers and roles that a site generates."""
 
-    server: Annotated[
-        str | None, describe("The pattern for server names. The default is `{site}-{server}`.")
-    ] = None
-    role: Annotated[str | None, describe("The pattern for role names. The default is `{site}-{role}`.")] = (
-        None
-    )
+    server: Annotated[str | None, describe("The pattern for server names. The default is `{site}-{server}`.")] = None
+    role: Annotated[str | None, describe("The pattern for role names. The default is `{site}-{role}`.")] = None
 
 
 class Exec(_Struct, frozen=True):
@@ -61,9 +57,7 @@ class Exec(_Struct, frozen=True):
             "The roles that `tiercast exec --as` may run as, by their full names or by their names within the site."
         ),
     ] = ()
-    upload: Annotated[
-        bool, describe("Whether `tiercast cp` may write to the state directories of roles.")
-    ] = False
+    upload: Annotated[bool, describe("Whether `tiercast cp` may write to the state directories of roles.")] = False
     ports: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=1, le=65535)], ...],
         describe("The TCP ports of the site's servers that `tiercast port-forward` may reach."),
@@ -77,7 +71,8 @@ class SourceRole(model.Role, frozen=True):
     run_on: Annotated[
         Literal["all"] | Selection | None,
         describe(
-            "Runs one copy of the role on every selected server. Use this field instead of listing the role in `structure`."
+            "Runs one copy of the role on every selected server. Use this field instead of listing the "
+            "role in `structure`."
         ),
     ] = None
     name: Annotated[
@@ -89,7 +84,8 @@ class SourceRole(model.Role, frozen=True):
         | Annotated[str, msgspec.Meta(pattern=r"^\{var:\S+\}$(?!\n)", examples=["{var:workers}"])]
         | None,
         describe(
-            "Runs this many copies on the role's server. The number may be 0 or a variable. The names of the copies end in `-1`, `-2` and so on, and `{index}` is that number."
+            "Runs this many copies on the role's server. The number may be 0 or a variable. The names of the copies "
+            "end in `-1`, `-2` and so on, and `{index}` is that number."
         ),
     ] = None
 
@@ -125,9 +121,7 @@ class PublicAddress(_Struct, frozen=True):
     """The name or address under which other sites reach a server, with its forwarded ports."""
 
     address: Annotated[str, describe("A DNS name or an IP address.")]
-    ports: Annotated[PublicPorts, describe("The forwarded ports that have another number outside.")] = (
-        PublicPorts()
-    )
+    ports: Annotated[PublicPorts, describe("The forwarded ports that have another number outside.")] = PublicPorts()
 
 
 class SourceServer(model.Server, frozen=True):
@@ -143,7 +137,8 @@ class SourceServer(model.Server, frozen=True):
     public: Annotated[
         str | PublicAddress | None,
         describe(
-            "The DNS name or IP address under which other sites reach this server. In the form `HOST:PORT`, the port is the outside port of the coordinator."
+            "The DNS name or IP address under which other sites reach this server. In the form `HOST:PORT`, the port "
+            "is the outside port of the coordinator."
         ),
     ] = None
     variables: Annotated[Variables, describe("Variables for the roles on this server.")] = {}
@@ -156,7 +151,8 @@ class SiteServer(SourceServer, frozen=True):
     roles: Annotated[
         tuple[str, ...] | None,
         describe(
-            "The roles that run on the server: roles of the site, top-level roles, or `coordinator`, `relay` and `web`. The list replaces an inherited list."
+            "The roles that run on the server: roles of the site, top-level roles, or `coordinator`, `relay` and "
+            "`web`. The list replaces an inherited list."
         ),
     ] = None
 
@@ -168,7 +164,8 @@ class SiteTemplate(_Struct, frozen=True):
     type: Annotated[
         model.SiteType | None,
         describe(
-            "The type of the site. By default, the site of the coordinator is the master site, and every other site is a `communication` site."
+            "The type of the site. By default, the site of the coordinator is the master site, and every other site "
+            "is a `communication` site."
         ),
     ] = None
     domains: Annotated[tuple[str, ...] | None, describe("The domains that the site serves.")] = None
@@ -179,7 +176,8 @@ class SiteTemplate(_Struct, frozen=True):
     labels: Annotated[
         Labels,
         describe(
-            "The site's labels. They are merged with the labels of the site template, and the site's values take precedence."
+            "The site's labels. They are merged with the labels of the site template, and the site's "
+            "values take precedence."
         ),
     ] = {}
     timezone: Annotated[
@@ -188,42 +186,44 @@ class SiteTemplate(_Struct, frozen=True):
     window: Annotated[
         str | tuple[str, ...] | None,
         describe(
-            "The site's maintenance window, such as `Sun 02:00-06:00`, or a list of such periods. It replaces the window in the `rollout` section."
+            "The site's maintenance window, such as `Sun 02:00-06:00`, or a list of such periods. It replaces the "
+            "window in the `rollout` section."
         ),
     ] = None
     bandwidth: Annotated[
         str | None,
         describe(
-            "The maximum bandwidth for all transfers to and from the site together, in each direction, such as `256kbit` or `2Mbit`. The default is no limit."
+            "The maximum bandwidth for all transfers to and from the site together, in each direction, such as "
+            "`256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
     uplink: Annotated[
         str | None,
         describe(
-            "For the master site: the maximum bandwidth for its transfers to all other sites together, such as `10Mbit`. The default is no limit."
+            "For the master site: the maximum bandwidth for its transfers to all other sites together, such as "
+            "`10Mbit`. The default is no limit."
         ),
     ] = None
     heartbeat: Annotated[
         str | None,
         describe(
-            "How often the coordinator and the site exchange heartbeats while the site is idle, from `2s` (the default) to `30s`. A longer interval saves traffic, but the coordinator takes longer to notice that the site is offline."
+            "How often the coordinator and the site exchange heartbeats while the site is idle, from `2s` (the "
+            "default) to `30s`. A longer interval saves traffic, but the coordinator takes longer to notice that the "
+            "site is offline."
         ),
     ] = None
     exec: Annotated[
         Exec | bool | None,
         describe(
-            "Allows `tiercast exec` and `tiercast cp` at the site. `false` or `null` forbids both. With `true`, the site inherits the setting from its site template or from the top of the document."
+            "Allows `tiercast exec` and `tiercast cp` at the site. `false` or `null` forbids both. With `true`, the "
+            "site inherits the setting from its site template or from the top of the document."
         ),
     ] = True
     network: Annotated[
         Literal["routed", "private"] | None,
-        describe(
-            "The site's kind of network. Use `private` if the site is behind NAT. The default is `routed`."
-        ),
+        describe("The site's kind of network. Use `private` if the site is behind NAT. The default is `routed`."),
     ] = None
-    names: Annotated[Names, describe("Patterns for the names of the site's generated servers and roles.")] = (
-        Names()
-    )
+    names: Annotated[Names, describe("Patterns for the names of the site's generated servers and roles.")] = Names()
     variables: Annotated[Variables, describe("Variables for the roles of the site.")] = {}
     servers: Annotated[
         Mapping[str, str | SiteServer | None],
@@ -232,13 +232,15 @@ class SiteTemplate(_Struct, frozen=True):
     roles: Annotated[
         Mapping[str, SourceRole | None],
         describe(
-            "The site's roles, by short name. Each role is merged with the inherited role of the same name. The value `null` removes an inherited role."
+            "The site's roles, by short name. Each role is merged with the inherited role of the same name. The value "
+            "`null` removes an inherited role."
         ),
     ] = {}
     structure: Annotated[
         Mapping[str, tuple[str, ...]],
         describe(
-            "Lists the roles that run on each server, using short names. An inherited role that is not listed stays on the server on which the site template places it."
+            "Lists the roles that run on each server, using short names. An inherited role that is not listed stays "
+            "on the server on which the site template places it."
         ),
     ] = {}
 
@@ -246,12 +248,8 @@ class SiteTemplate(_Struct, frozen=True):
 class SourceSite(SiteTemplate, frozen=True):
     """A site in a `tiercast/2` document."""
 
-    former: Annotated[
-        tuple[names.SiteName, ...], describe("The site's previous names, which state a rename.")
-    ] = ()
-    new: Annotated[
-        bool, describe("States that the site is not a renamed one, so that no rename is inferred.")
-    ] = False
+    former: Annotated[tuple[names.SiteName, ...], describe("The site's previous names, which state a rename.")] = ()
+    new: Annotated[bool, describe("States that the site is not a renamed one, so that no rename is inferred.")] = False
 
 
 class SourceDomain(model.Domain, frozen=True):
@@ -266,12 +264,9 @@ class SourceDomain(model.Domain, frozen=True):
 class ApplicationRollout(_Struct, frozen=True):
     """The rollout settings of an application. A setting that is missing comes from the document's `rollout`."""
 
-    stages: Annotated[tuple[model.Stage, ...] | msgspec.UnsetType, describe("The stages, in order.")] = (
-        msgspec.UNSET
-    )
+    stages: Annotated[tuple[model.Stage, ...] | msgspec.UnsetType, describe("The stages, in order.")] = msgspec.UNSET
     stage_time: Annotated[
-        Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["30s", "2m"])]
-        | msgspec.UnsetType,
+        Annotated[str, msgspec.Meta(pattern=units.DURATION_PATTERN, examples=["30s", "2m"])] | msgspec.UnsetType,
         describe("How long a stage must stay healthy."),
     ] = msgspec.UNSET
     keep: Annotated[
@@ -284,9 +279,9 @@ class ApplicationRollout(_Struct, frozen=True):
         Literal["system", "site"] | msgspec.UnsetType | None, describe("Where `keep` counts the replicas.")
     ] = msgspec.UNSET
     window: Annotated[str | tuple[str, ...], describe("The same as the application's `window`.")] = ""
-    auto_revert: Annotated[
-        bool | msgspec.UnsetType, describe("Whether a failed change is reverted automatically.")
-    ] = msgspec.UNSET
+    auto_revert: Annotated[bool | msgspec.UnsetType, describe("Whether a failed change is reverted automatically.")] = (
+        msgspec.UNSET
+    )
     replace: Annotated[
         bool | msgspec.UnsetType, describe("Whether a new release replaces the rollout of an earlier one.")
     ] = msgspec.UNSET
@@ -310,9 +305,7 @@ class SourceApplication(_Struct, frozen=True):
         str | tuple[str, ...],
         describe("The application's maintenance window. The default is the window of each site."),
     ] = ""
-    templates: Annotated[
-        Mapping[str, SourceTemplate], describe("The application's role templates, by name.")
-    ] = {}
+    templates: Annotated[Mapping[str, SourceTemplate], describe("The application's role templates, by name.")] = {}
 
 
 class _WithApplications(model.Document, frozen=True, kw_only=True):
@@ -330,9 +323,7 @@ class SourceDocument(_WithApplications, frozen=True):
 
     general: Annotated[
         model.General | msgspec.UnsetType,
-        describe(
-            "Settings that identify the system. The default is the master domain of the running system."
-        ),
+        describe("Settings that identify the system. The default is the master domain of the running system."),
     ] = msgspec.UNSET  # type: ignore[assignment]  # compiled to the base's type
     domains: Annotated[Mapping[str, SourceDomain], describe("The administrative domains, by name.")] = {}
     templates: Annotated[Mapping[str, SourceTemplate], describe("The role templates, by name.")] = {}
@@ -343,12 +334,11 @@ class SourceDocument(_WithApplications, frozen=True):
     exec: Annotated[
         Exec | None,
         describe(
-            "Allows `tiercast exec` and `tiercast cp` at every site that has no `exec` of its own. By default, both are forbidden."
+            "Allows `tiercast exec` and `tiercast cp` at every site that has no `exec` of its own. By "
+            "default, both are forbidden."
         ),
     ] = None
-    notify: Annotated[
-        receivers.Receivers, describe("The receivers of notifications about problems, by name.")
-    ] = {}
+    notify: Annotated[receivers.Receivers, describe("The receivers of notifications about problems, by name.")] = {}
     site_templates: Annotated[Mapping[str, SiteTemplate], describe("The site templates, by name.")] = {}
 
 

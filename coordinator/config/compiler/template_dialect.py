@@ -126,9 +126,7 @@ def _rewrite_operand(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.
     if isinstance(node, nodes.Call) and isinstance(subject, nodes.Getattr):
         return apply_filter("_method", subject.node, nodes.Const(subject.attr))
     if isinstance(subject, nodes.Name) and subject.name in OWN_NAMES:
-        key = (
-            node.attr if isinstance(node, nodes.Getattr) else getattr(getattr(node, "arg", None), "value", "")
-        )
+        key = node.attr if isinstance(node, nodes.Getattr) else getattr(getattr(node, "arg", None), "value", "")
         if isinstance(node, nodes.Call) or key:
             return apply_filter("_unhidden", subject, nodes.Const(subject.name), nodes.Const(key))
     return subject

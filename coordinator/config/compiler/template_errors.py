@@ -18,9 +18,7 @@ def find_line(error: Exception) -> int | None:
     """Return the number of the template's line that has caused an error, if there is such a line."""
     if isinstance(error, jinja2.TemplateSyntaxError):
         return error.lineno
-    frames = [
-        frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
-    ]
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME]
     return frames[-1].lineno if frames else None
 
 
@@ -47,9 +45,7 @@ def explain(error: Exception) -> tuple[str, str]:
         return reason, error.hint
     if unknown := find_unknown_filter(error):
         kind, name = unknown
-        hint = findings.suggest(
-            name, sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}"
-        )
+        hint = findings.suggest(name, sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}")
         return f"unknown {kind} {name!r}", hint if kind == "filter" else ""
     if isinstance(error, jinja2.TemplateSyntaxError) and "comment" in reason:
         return reason.rstrip("."), "to keep `{#` as text, put it between {% raw %} and {% endraw %}"

@@ -16,9 +16,7 @@ from jinja2 import filters, utils
 
 from coordinator.config.compiler import late_values, template_values, template_warnings
 
-_OF_TEXT = frozenset(
-    {"capitalize", "format", "indent", "lower", "replace", "string", "title", "trim", "upper"}
-)
+_OF_TEXT = frozenset({"capitalize", "format", "indent", "lower", "replace", "string", "title", "trim", "upper"})
 _OF_ITEMS = frozenset({"count", "first", "join", "last", "length", "list", "reverse"})
 _ORDERING = frozenset({"max", "min", "sort", "unique"})
 _SELECTING = frozenset({"reject", "rejectattr", "select", "selectattr"})
@@ -52,7 +50,8 @@ def check_condition(value: Any, line: int = 0) -> Any:  # noqa: ARG001 a release
 
 def _warn_boolean(text: str) -> None:
     template_warnings.record(
-        f"uses the text {text!r} as a boolean, but any text counts as true in a condition and equals neither true nor false",
+        f"uses the text {text!r} as a boolean, but any text counts as true in a condition and equals "
+        "neither true nor false",
         "write true or false in the variable, or convert the text with the filter `bool`",
     )
 
@@ -90,16 +89,12 @@ def check_operands(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
         return left, right
     if operator == "+" and (isinstance(left, str) or isinstance(right, str)):
         has_port = late_values.is_port_placeholder(left) or late_values.is_port_placeholder(right)
-        is_sum = all(
-            isinstance(item, int | float) or late_values.is_port_placeholder(item) for item in (left, right)
-        )
+        is_sum = all(isinstance(item, int | float) or late_values.is_port_placeholder(item) for item in (left, right))
         if not (has_port and is_sum):
             return spelling_of(left), spelling_of(right)
     if not isinstance(left, list | tuple):
         for port in filter(late_values.is_port_placeholder, (left, right)):
-            raise late_values.placeholder_error(
-                "a calculation", late_values.find_unresolved_placeholders(port)[0]
-            )
+            raise late_values.placeholder_error("a calculation", late_values.find_unresolved_placeholders(port)[0])
         late_values.warn_if_placeholder("a calculation", left, right)
     return left, right
 

@@ -28,9 +28,7 @@ class Lexer(lexer.Lexer):
     ) -> Iterator[Token]:
         source = _SHELL_LENGTH.sub(_HIDDEN, lexer.newline_re.sub("\n", source))
         tokens = list(super().tokeniter(source, name, filename, state))
-        for line, kind, text in (
-            tokens if self.lstrip_blocks else template_spacing.trim_tag_whitespace(source, tokens)
-        ):
+        for line, kind, text in tokens if self.lstrip_blocks else template_spacing.trim_tag_whitespace(source, tokens):
             if kind == lexer.TOKEN_FLOAT:
                 yield from _number_tokens(line, text)
             elif text or kind != lexer.TOKEN_DATA:

@@ -19,9 +19,7 @@ _TAG = "\0"
 _ONLY_TAGS = re.compile(rf"^[ \t]*({_TAG}(?:[{_TAG} \t]*{_TAG})?)[ \t]*(?:\n|\Z)", re.MULTILINE)
 _INDENTED_TAG = re.compile(rf"^[ \t]+(?={_TAG})", re.MULTILINE)
 _STARTS = frozenset({lexer.TOKEN_BLOCK_BEGIN, lexer.TOKEN_COMMENT_BEGIN})
-_ENDS = frozenset(
-    {lexer.TOKEN_BLOCK_END, lexer.TOKEN_COMMENT_END, lexer.TOKEN_RAW_BEGIN, lexer.TOKEN_RAW_END}
-)
+_ENDS = frozenset({lexer.TOKEN_BLOCK_END, lexer.TOKEN_COMMENT_END, lexer.TOKEN_RAW_BEGIN, lexer.TOKEN_RAW_END})
 _BLOCKS = frozenset({"for", "if", "macro", "set", "call", "filter", "with"})
 
 
@@ -43,17 +41,13 @@ def trim_tag_whitespace(source: str, tokens: Sequence[Token]) -> Iterator[Token]
     dropped = bytearray(len(source))
     _drop_tag_lines(source, masked, dropped)
     inserted = dict(_moved_indentation(source, masked, tags, dropped))
-    definitions = [
-        (tag.start, tag.block[-1].end) for tag in tags if tag.block and tag.name in {"macro", "set"}
-    ]
+    definitions = [(tag.start, tag.block[-1].end) for tag in tags if tag.block and tag.name in {"macro", "set"}]
     if definitions:
         _drop_tag_lines(source, _mask(masked, definitions, has_tags=True), dropped)
     for index, ((line, kind, text), start) in enumerate(zip(tokens, starts, strict=True)):
         if kind != lexer.TOKEN_DATA:
             yield line, kind, text
-        elif kept := "".join(
-            c for c, flag in zip(text, dropped[start : start + len(text)], strict=True) if not flag
-        ):
+        elif kept := "".join(c for c, flag in zip(text, dropped[start : start + len(text)], strict=True) if not flag):
             yield line, kind, kept
         if index in inserted:
             yield line, lexer.TOKEN_DATA, inserted[index]
@@ -122,9 +116,7 @@ def _drop_tag_lines(source: str, masked: str, dropped: bytearray) -> None:
             dropped[position] |= masked[position] != _TAG
 
 
-def _moved_indentation(
-    source: str, masked: str, tags: Sequence[_Tag], dropped: bytearray
-) -> Iterator[tuple[int, str]]:
+def _moved_indentation(source: str, masked: str, tags: Sequence[_Tag], dropped: bytearray) -> Iterator[tuple[int, str]]:
     """Flag the indentation that belongs inside a block, and yield each token after which it is inserted instead."""
     starting = {tag.start: tag for tag in tags}
     lines = {  # the first tag of each line of tags, for all tags on that line

@@ -91,9 +91,13 @@ class _Decimal(float):
             versions = " and ".join(_assignment_hint(one.path, f'"{one.spelling}"') for one in pair)
             plain = float.__repr__(self)
             numbers = " and ".join(_assignment_hint(one.path, plain) for one in pair if one.spelling != plain)
-            hint = f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare numbers, write {numbers}"
+            hint = (
+                f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare "
+                f"numbers, write {numbers}"
+            )
         template_warnings.record(
-            f"treats {' and '.join(sorted(spellings))} as {'different versions' if are_versions else 'the same number'}",
+            f"treats {' and '.join(sorted(spellings))} as "
+            f"{'different versions' if are_versions else 'the same number'}",
             hint,
         )
         return not are_versions
@@ -257,9 +261,7 @@ def to_json(value: object, indent: int | str | None, escape: Callable[[str], str
                 return _NUMBER_MARK + item.spelling
             return item.spelling if _is_quoted_in_json(item) else item
         if isinstance(item, dict):
-            return {
-                escape(key) if isinstance(key, str) else spelling_of(key): plain(item[key]) for key in item
-            }
+            return {escape(key) if isinstance(key, str) else spelling_of(key): plain(item[key]) for key in item}
         if isinstance(item, list | tuple):
             return [plain(element) for element in item]
         return escape(str(item)) if isinstance(item, str | jinja2.Undefined) else item

@@ -42,9 +42,7 @@ def resolve(
         templates={name: _rename_type(template, types) for name, template in document.templates.items()},
         roles={name: _rename_type(role, types) for name, role in document.roles.items()},
         sites={name: _rename_types_in_site(site, types) for name, site in document.sites.items()},
-        site_templates={
-            name: _rename_types_in_site(site, types) for name, site in document.site_templates.items()
-        },
+        site_templates={name: _rename_types_in_site(site, types) for name, site in document.site_templates.items()},
         requirements=model.Requirements(tuple(types.get(kind, kind) for kind in required)),
     )
 

@@ -27,23 +27,20 @@ class Usage:
         for path, names in other.names.items():
             self.names[path] |= names
 
-    def warn(
-        self, document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
-    ) -> None:
+    def warn(self, document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings) -> None:
         """Report each unused variable, and suggest a similar name that is in use."""
         scopes = dict(_scopes(document, generated))
         unused = [
-            (path, name)
-            for path, variables in scopes.items()
-            for name in variables
-            if name not in self.names[path]
+            (path, name) for path, variables in scopes.items() for name in variables if name not in self.names[path]
         ]
         nested = set(_referenced(list(scopes.values()))) if unused else set()
         for path, name in [(path, name) for path, name in unused if name not in nested][: limits.FINDINGS]:
             if scopes[path][name] is None and " " in name:
                 hint = "inside braces, a comma starts the next variable; put a value that contains a comma in quotes"
             elif template := _unplaced_template_using(document, generated, path, name):
-                hint = f"no change is needed: the variable takes effect once a server has a role with `like: {template}`"
+                hint = (
+                    f"no change is needed: the variable takes effect once a server has a role with `like: {template}`"
+                )
             else:
                 hint = findings.suggest(
                     name, sorted(self.names[path]), f"use the variable as {{var:{name}}}, or remove it"
@@ -56,9 +53,7 @@ def _unplaced_template_using(
 ) -> str:
     """Return a template without roles that refers to the variable at `path`, or an empty string."""
     owners, placed = source.template_owners(document), set[object]()
-    for definition in dict.fromkeys(
-        role.definition for role in (*generated.roles.values(), *generated.omitted)
-    ):
+    for definition in dict.fromkeys(role.definition for role in (*generated.roles.values(), *generated.omitted)):
         like = definition.field("like")
         while like in document.templates and like not in placed:
             placed.add(like)
@@ -85,9 +80,7 @@ def _scopes(
         yield from (scope for scopes in site.application_scopes.values() for scope in scopes)
     for server in generated.servers.values():
         yield from server.scopes
-    for definition in dict.fromkeys(
-        role.definition for role in (*generated.roles.values(), *generated.omitted)
-    ):
+    for definition in dict.fromkeys(role.definition for role in (*generated.roles.values(), *generated.omitted)):
         yield from (((*path, "variables"), layer.variables) for path, layer in definition.layers)
 
 

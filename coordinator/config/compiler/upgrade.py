@@ -35,9 +35,7 @@ def to_source(document: model.Document) -> source.SourceDocument:
     roles = {
         name: msgspec.structs.replace(
             role,
-            params=escape_params(
-                document, expanded.roles[name].type, expanded.roles[name].params, role.params
-            ),
+            params=escape_params(document, expanded.roles[name].type, expanded.roles[name].params, role.params),
         )
         for name, role in document.roles.items()
     }
@@ -110,9 +108,7 @@ def _is_filled_by_server(document: model.Document, match: re.Match[str]) -> bool
     return match["kind"] in placeholders.PASSED_ON and document.schema == model.SOURCE_SCHEMA
 
 
-def _escape_placeholder(
-    document: model.Document, match: re.Match[str], filler: placeholders.FillingComponent
-) -> str:
+def _escape_placeholder(document: model.Document, match: re.Match[str], filler: placeholders.FillingComponent) -> str:
     inside = match[0][1:]
     if match["kind"] and "{" not in inside and len(inside) < limits.NAME_CHARACTERS:
         return f"{{{placeholders.LITERAL}:{inside}"

@@ -52,9 +52,7 @@ class SharedState:
         self.layout = generated
         self.collector = collector
         self.has_counts = any(role.index for role in generated.roles.values())
-        self.omitted = {
-            key for role in generated.omitted for key in ((role.site, role.definition.key), role.name)
-        }
+        self.omitted = {key for role in generated.omitted for key in ((role.site, role.definition.key), role.name)}
         """The full names of the roles whose `count` is 0, and their sites with their short names."""
         self.scanner = parameters.PlaceholderScanner()
         self.account = SiteUsage()
@@ -99,7 +97,10 @@ class SharedState:
         self._values += values
         self.account.values += values
         if self._values > VALUES:
-            message = f"the document's roles contain too many placeholders, list items and map entries in total (limit {VALUES:,})"
+            message = (
+                "the document's roles contain too many placeholders, list items and map entries in "
+                f"total (limit {VALUES:,})"
+            )
             raise layout.LimitError(
                 path(),
                 message,
@@ -120,11 +121,12 @@ class SharedState:
         """Count a new text against the size limit before the text is built. Raises `LimitError` above the limit."""
         self._characters += characters
         if characters > limits.STRING_BYTES:
-            message = f"the text is too long after its placeholders are filled in: {characters:,} characters (limit {limits.STRING_BYTES:,})"
+            message = (
+                f"the text is too long after its placeholders are filled in: {characters:,} characters (limit "
+                f"{limits.STRING_BYTES:,})"
+            )
             raise layout.LimitError(path(), message, "keep large content outside the document")
-        if (
-            self._characters > 2 * limits.DOCUMENT_BYTES
-        ):  # a text may be counted before and after it is filled in
+        if self._characters > 2 * limits.DOCUMENT_BYTES:  # a text may be counted before and after it is filled in
             raise too_large_error(path())
 
 
@@ -132,7 +134,8 @@ def too_large_error(path: Path) -> layout.LimitError:
     """Return the error for a document that expands beyond the size limit."""
     return layout.LimitError(
         path,
-        f"the document is too large after its templates and variables are expanded (limit {limits.DOCUMENT_BYTES:,} bytes)",
+        "the document is too large after its templates and variables are expanded (limit "
+        f"{limits.DOCUMENT_BYTES:,} bytes)",
         "move the lines that differ between roles into a small file, so that the roles can share the rest",
     )
 
@@ -299,9 +302,7 @@ class PlaceholderFiller:
             return int(text)
         if reports == self.shared.collector.reports:
             where = "".join(f" in {findings.format_path(path)}" for path in list(self.used.values())[:1])
-            message = (
-                f"`count` must be a whole number from 0 to {source.COPIES}, but it is {text[:40]!r}{where}"
-            )
+            message = f"`count` must be a whole number from 0 to {source.COPIES}, but it is {text[:40]!r}{where}"
             self.error(definition.field("count"), message)
         return 1
 
@@ -322,9 +323,7 @@ class PlaceholderFiller:
             value = self._fill_variable(slot, filler)
             if isinstance(value, list | dict):
                 message = f"{slot.word} is a list or map, so it cannot be inserted into a text"
-                return self.error(
-                    slot.word, message, "use a loop in a file template to insert the variable's items"
-                )
+                return self.error(slot.word, message, "use a loop in a file template to insert the variable's items")
             return as_text(value)
         if kind == placeholders.LITERAL:
             return self._fill_literal(slot, filler)
@@ -334,9 +333,7 @@ class PlaceholderFiller:
         if filler is not Filler.SERVER and not is_directory:
             return self._check_server_filled(slot)
         return (
-            self._fill_role_reference(slot)
-            if kind in placeholders.REFERENCES
-            else self._check_declared_argument(slot)
+            self._fill_role_reference(slot) if kind in placeholders.REFERENCES else self._check_declared_argument(slot)
         )
 
     def _fill_argument(self, slot: placeholders.Placeholder) -> str:
@@ -345,7 +342,10 @@ class PlaceholderFiller:
 
     def _fill_argumentless(self, slot: placeholders.Placeholder) -> str:
         if slot.kind == placeholders.MALFORMED:
-            hint = "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
+            hint = (
+                "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, "
+                "write {literal:(}"
+            )
             return self.error(slot.word, f"the placeholder {slot.word} is malformed", hint)
         if slot.kind == placeholders.INDEX:
             hint = f"give the role a `count`; {_ESCAPE.format(placeholders.INDEX)}"
@@ -355,16 +355,16 @@ class PlaceholderFiller:
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
             return self._check_server_filled(slot)
-        if slot.word == placeholders.CHECKED_FILE and placeholders.has_render_check(
-            self.params.get("command")
-        ):
+        if slot.word == placeholders.CHECKED_FILE and placeholders.has_render_check(self.params.get("command")):
             return slot.word
         return self._report_unknown_placeholder(slot, slot.kind)
 
     def _check_server_filled(self, slot: placeholders.Placeholder) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:
             types = " or ".join(sorted(parameters.PROGRAM_TYPES - {references.BUILTIN_JOB}))
-            message = f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
+            message = (
+                f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
+            )
             hint = findings.suggest(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
             return self.error(slot.word, message, hint)
         message = f"{slot.word} can be used only in the commands, environment and files of a program"
@@ -391,9 +391,7 @@ class PlaceholderFiller:
             hint = 'set the variable for the site, server or role, or write "" for an empty string'
             return self.error(slot.word, f"the variable {name!r} has no value", hint)
         if value is msgspec.UNSET:
-            hint = self.shared.collector.suggest(
-                name, self.variable_names, "define the variable under `variables`"
-            )
+            hint = self.shared.collector.suggest(name, self.variable_names, "define the variable under `variables`")
             return self.error(slot.word, f"there is no variable named {name!r}", hint)
         return value
 
@@ -404,9 +402,7 @@ class PlaceholderFiller:
             if "{" in name:  # the placeholder inside has been reported
                 return slot.word
             hint = self.shared.collector.suggest(name, self._role_names, _ESCAPE.format(slot.word[1:-1]))
-            return self.error(
-                slot.word, f"{slot.word} refers to the role {name!r}, which does not exist", hint
-            )
+            return self.error(slot.word, f"{slot.word} refers to the role {name!r}, which does not exist", hint)
         if target is self.role and slot.kind == "address":
             return "{address}"
         if (
@@ -417,9 +413,7 @@ class PlaceholderFiller:
             and target.definition.key in site.roles
         ):
             key = target.definition.key
-            message = (
-                f"{slot.word} refers to a role on another site, although {site.name} has its own role {key}"
-            )
+            message = f"{slot.word} refers to a role on another site, although {site.name} has its own role {key}"
             self.error(
                 slot.word,
                 message,
@@ -436,12 +430,8 @@ class PlaceholderFiller:
         declared = self.params.get(parameter)
         known = list(declared) if isinstance(declared, dict) else []
         if name not in known:
-            hint = self.shared.collector.suggest(
-                name, known, f"add {name} to `{parameter}` in the role's `params`"
-            )
-            return self.error(
-                slot.word, f"{slot.word} is not declared in the role's `{parameter}` parameter", hint
-            )
+            hint = self.shared.collector.suggest(name, known, f"add {name} to `{parameter}` in the role's `params`")
+            return self.error(slot.word, f"{slot.word} is not declared in the role's `{parameter}` parameter", hint)
         return f"{{{slot.kind}:{name}}}"
 
 
@@ -454,9 +444,7 @@ def error_subject_of(role: layout.Role) -> findings.Subject:
     """Return the names of a role, its server and its site, for use in a validation error. The names allow identical
     errors in several roles to be merged into one.
     """
-    return findings.Subject(
-        role.site.name if role.site else "", role.server.name if role.server else "", role.name
-    )
+    return findings.Subject(role.site.name if role.site else "", role.server.name if role.server else "", role.name)
 
 
 @functools.lru_cache(1024)

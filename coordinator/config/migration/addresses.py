@@ -46,9 +46,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
             if owners.get((private.get(name), address), name) == name
         ]
         former_addresses = (
-            _group_by_interface(free)
-            if changing
-            else _group_by_interface(_addresses_in_use(plan_input, name, free))
+            _group_by_interface(free) if changing else _group_by_interface(_addresses_in_use(plan_input, name, free))
         )
         if former_addresses:
             server = msgspec.structs.replace(
@@ -56,10 +54,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
             )
             servers[name] = active[name] if server == active[name] else server
         if name in changing:
-            notes += [
-                _dual_listen_note(name, draft.servers[name], *item)
-                for item in sorted(former_addresses.items())
-            ]
+            notes += [_dual_listen_note(name, draft.servers[name], *item) for item in sorted(former_addresses.items())]
         elif old_addresses and not former_addresses:
             notes.append(f"{name} stops listening on {', '.join(address for _, address in old_addresses)}")
     if any(
@@ -89,11 +84,9 @@ def _old_addresses(
     return old, changing
 
 
-def _old_addresses_and_usage(
-    active: model.Server, goal: model.Server
-) -> tuple[Sequence[tuple[str, str]], bool]:
-    """Return the old addresses of a server (see `_released_addresses`), and whether the server still uses one of them. `active` and
-    `goal` are the server's definitions in the active document and in the migration's goal.
+def _old_addresses_and_usage(active: model.Server, goal: model.Server) -> tuple[Sequence[tuple[str, str]], bool]:
+    """Return the old addresses of a server (see `_released_addresses`), and whether the server still uses one of them.
+    `active` and `goal` are the server's definitions in the active document and in the migration's goal.
 
     If the server keeps an address in the goal, that address counts as used only while the server agent listens on
     it.
@@ -103,9 +96,7 @@ def _old_addresses_and_usage(
     for alias, address in _released_addresses(active, goal, control):
         if model.AUTO not in (address, goal.interfaces.get(alias)):  # no server connects to `auto`
             old.append((alias, address))
-            is_in_use |= address == control or (
-                address not in stays and address in active.interfaces.values()
-            )
+            is_in_use |= address == control or (address not in stays and address in active.interfaces.values())
     return old, is_in_use
 
 
@@ -119,9 +110,7 @@ def _next_batch(
     steps therefore does not grow with the size of the system.
     """
     mics = {placed.server for placed in plan_input.active.by_type.get(core_params.MIC, ())}
-    waiting = sorted(name for name in changing if name in mics)[
-        1:
-    ]  # the others keep a majority while one restarts
+    waiting = sorted(name for name in changing if name in mics)[1:]  # the others keep a majority while one restarts
     changing = [name for name in changing if name not in waiting]
     size = max(A_FEW, math.ceil(total / PARTS))
     if len(changing) <= size:
@@ -165,9 +154,7 @@ def _addresses_in_use(
         address
         for live in plan_input.observed.restrict_to([name]).live
         if name in live.document.servers
-        for address in _contact_addresses(
-            live.document.servers[name], plan_input.active.document.servers[name]
-        )
+        for address in _contact_addresses(live.document.servers[name], plan_input.active.document.servers[name])
     }
     known.update(_store_member_address(plan_input.observed, name))
     return (item for item in old if item[1] in known)

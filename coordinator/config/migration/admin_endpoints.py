@@ -78,9 +78,7 @@ def _keep_endpoint(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.
         return _remove_endpoints(
             plan_input, draft, staying, tuple(endpoint for endpoint in old if endpoint not in staying)
         )
-    return _add_endpoint(
-        plan_input, after, admin_access.prefer_connected(old, plan_input.observed.absent), new
-    )
+    return _add_endpoint(plan_input, after, admin_access.prefer_connected(old, plan_input.observed.absent), new)
 
 
 def _remove_endpoints(
@@ -92,8 +90,7 @@ def _remove_endpoints(
     notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
     reachable = (endpoint for endpoint in staying if endpoint.server not in plan_input.observed.absent)
     if any(
-        plan_input.observed.facts.get(reached_fact_key(endpoint.address_and_port)) == ANSWERED
-        for endpoint in reachable
+        plan_input.observed.facts.get(reached_fact_key(endpoint.address_and_port)) == ANSWERED for endpoint in reachable
     ):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(endpoint.url for endpoint in staying)

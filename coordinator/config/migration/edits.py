@@ -15,9 +15,7 @@ _Servers = Mapping[names.ServerName, tuple[names.RoleName, ...]]
 
 def unplace_server(document: model.Document, server: names.ServerName) -> model.Document:
     """Remove a server from the document's structure."""
-    return _map_structure(
-        document, lambda servers: {name: at for name, at in servers.items() if name != server}
-    )
+    return _map_structure(document, lambda servers: {name: at for name, at in servers.items() if name != server})
 
 
 def unplace_keeping_roles(
@@ -58,9 +56,7 @@ def place_role(
                 structure[other] = {**structure[other], at: tuple(role for role in placed if role != name)}
     site_servers = structure.get(site, {})
     roles_there = (*site_servers.get(server, ()), name)
-    for (
-        servers
-    ) in source.structure.values():  # in the order of `source`, or the document would differ from it
+    for servers in source.structure.values():  # in the order of `source`, or the document would differ from it
         if frozenset(servers.get(server, ())) == frozenset(roles_there):
             roles_there = servers[server]
     structure[site] = {**site_servers, server: roles_there}
@@ -93,9 +89,7 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
     served = {domain for other in document.sites.values() for domain in other.domains}
     old = active.document.sites[site]
     domains = tuple(
-        domain_name
-        for domain_name in old.domains
-        if domain_name in document.domains and domain_name not in served
+        domain_name for domain_name in old.domains if domain_name in document.domains and domain_name not in served
     )
     sites = {**document.sites, site: msgspec.structs.replace(old, domains=domains)}
     document = msgspec.structs.replace(document, sites=sites)

@@ -39,21 +39,14 @@ def needed_ports(active: expansion.Expanded, new: expansion.Expanded, catalogue:
         if all(one.name in names_before for one in placed):
             continue
         used_ports = {place.port for one in before for place in _listen_endpoints(one, catalogue)}
-        fresh = {
-            place
-            for one in placed
-            if one.name not in names_before
-            for place in _listen_endpoints(one, catalogue)
-        }
+        fresh = {place for one in placed if one.name not in names_before for place in _listen_endpoints(one, catalogue)}
         wanted = frozenset(place for place in fresh if place.port not in used_ports)
         if wanted:
             result[server] = wanted
     return result
 
 
-def _listen_endpoints(
-    placed: expansion.PlacedRole, catalogue: role.Catalogue
-) -> Iterator[endpoints.Endpoint]:
+def _listen_endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterator[endpoints.Endpoint]:
     role_type = catalogue.get(placed.type)
     if role_type is None or not placed.running or placed.type == core_params.MIC or not placed.address:
         return

@@ -74,11 +74,7 @@ class ObservedState(msgspec.Struct, frozen=True):
             return frozenset(servers) if dialling is None else dialling.intersection(servers)
 
         older = [(live, relevant(live.document, live.servers)) for live in self.live[1:]]
-        live = (
-            msgspec.structs.replace(one, servers=servers)
-            for one, servers in older
-            if servers or not one.servers
-        )
+        live = (msgspec.structs.replace(one, servers=servers) for one, servers in older if servers or not one.servers)
         unready = {server: self.unready[server] for server in relevant(self.live[0].document, self.unready)}
         return msgspec.structs.replace(self, live=(self.live[0], *live), unready=unready)
 
@@ -178,6 +174,4 @@ def all_ready_preconditions(observed: ObservedState) -> tuple[Precondition, ...]
     """Return the precondition for starting the next batch of servers in a migration: every connected server must be
     ready on the active document.
     """
-    return (
-        Precondition("every connected server is ready on the previous step", tuple(sorted(observed.unready))),
-    )
+    return (Precondition("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)

@@ -35,9 +35,7 @@ class MergeConflictError(Exception):
         self.paths = places
 
 
-def merge(
-    active: model.Document, goal: model.Document, base: model.Document, new: model.Document
-) -> MergeResult:
+def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> MergeResult:
     """Apply the change in the document `new` to both the active document and the migration's goal.
 
     Raises `MergeConflictError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged

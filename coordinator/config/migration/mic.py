@@ -40,9 +40,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
         return kinds.Proposal(_keep_coordinator(plan_input, draft))  # a server of mic changes its site first
     if not old or not new or _store_has_members(plan_input.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
-        return kinds.Proposal(
-            draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ()
-        )
+        return kinds.Proposal(draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ())
     moved = {name for name in old.keys() & new.keys() if old[name] != new[name]}
     if moved:  # the new addresses come first, beside the old ones
         return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(plan_input, draft))
@@ -53,9 +51,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
     )  # fmt: skip
     interim_document = _keep_coordinator(plan_input, draft)
     gates = (
-        _members_connected_condition(plan_input, new)
-        if interim_document == plan_input.active.document
-        else ()
+        _members_connected_condition(plan_input, new) if interim_document == plan_input.active.document else ()
     )  # a document before the copy waits for no member
     return kinds.Proposal(interim_document, gates, actions=(action,))
 
@@ -63,11 +59,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
 def _members_connected_condition(plan_input: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & plan_input.observed.absent - (plan_input.observed.members or frozenset())
-    return (
-        (kinds.Precondition("each new member of the store is connected", tuple(sorted(away))),)
-        if away
-        else ()
-    )
+    return (kinds.Precondition("each new member of the store is connected", tuple(sorted(away))),) if away else ()
 
 
 def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
@@ -80,9 +72,7 @@ def format_members(members: Places) -> str:
     """Format the store's members as comma-separated `server=address` pairs. The entry `FACT` in `ObservedState.facts`
     uses this format.
     """
-    return ",".join(
-        sorted(f"{server}={address}" if address else server for server, address in members.items())
-    )
+    return ",".join(sorted(f"{server}={address}" if address else server for server, address in members.items()))
 
 
 def _store_has_members(observed: kinds.ObservedState, wanted: Places) -> bool:
@@ -113,9 +103,7 @@ def _keep_coordinator(plan_input: kinds.PlanInput, draft: model.Document) -> mod
             draft = edits.without_role(draft, name)
     for name, placed in active.roles.items():
         leaves = (
-            placed.server in goal.by_server
-            and placed.server not in sites
-            and _is_dispensable(placed, active, sites)
+            placed.server in goal.by_server and placed.server not in sites and _is_dispensable(placed, active, sites)
         )
         if placed.type in together and placed.server is not None and placed.site is not None and not leaves:
             site = sites.get(placed.server, renamed.get(placed.site, placed.site))

@@ -21,10 +21,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
         name = new.name
         if new.type not in core_params.MIRRORS:
             continue
-        if any(
-            placed.type == new.type and placed.running
-            for placed in _roles_at_destination(plan_input.active, new)
-        ):
+        if any(placed.type == new.type and placed.running for placed in _roles_at_destination(plan_input.active, new)):
             has_takeover = True
             notes.append(f"{name} takes over on {new.server}")
         else:
@@ -35,17 +32,13 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
             if new.server not in draft.structure.get(new.site, {}):  # it changes its site first
                 draft = edits.place_role(draft, name, (site, old.server), plan_input.active.document)
                 continue
-            draft, temporary_name = _add_temporary_instance(
-                plan_input, draft, (old.name, site, old.server), new
-            )
+            draft, temporary_name = _add_temporary_instance(plan_input, draft, (old.name, site, old.server), new)
             notes.append(f"{temporary_name} runs on {new.server} in addition to {name} on {old.server}")
     gates = kinds.all_settled_preconditions(plan_input.observed) if has_takeover else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 
 
-def _roles_at_destination(
-    expanded: expansion.Expanded, new: expansion.PlacedRole
-) -> tuple[expansion.PlacedRole, ...]:
+def _roles_at_destination(expanded: expansion.Expanded, new: expansion.PlacedRole) -> tuple[expansion.PlacedRole, ...]:
     return () if new.server is None else expanded.by_server.get(new.server, ())
 
 
@@ -65,6 +58,4 @@ def _add_temporary_instance(
     temporary_name = edits.unused_role_name(draft, name)
     temporary_role = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
     with_both = edits.with_role(with_old_role, temporary_name, temporary_role)
-    return edits.place_role(
-        with_both, temporary_name, (new.site, new.server), plan_input.goal.document
-    ), temporary_name
+    return edits.place_role(with_both, temporary_name, (new.site, new.server), plan_input.goal.document), temporary_name

@@ -10,8 +10,8 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, mic, steps
 
 SUPPOSED = (
-    "this plan assumes that every server is connected and runs the old document, that the store is on the coordinator's servers, "
-    "and that programs with a standby are ready; omit --offline to use the real state"
+    "this plan assumes that every server is connected and runs the old document, that the store is on the "
+    "coordinator's servers, and that programs with a standby are ready; omit --offline to use the real state"
 )
 """The assumptions that an offline plan makes in place of the observed state of a running system."""
 

@@ -38,12 +38,8 @@ def replacement_join_address(old: model.Document, new: model.Document) -> str:
     join tokens. A joining server must then use the new address. Return an empty string if the existing join tokens
     still work.
     """
-    before = [
-        _format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(old), None)
-    ]
-    after = [
-        _format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(new), None)
-    ]
+    before = [_format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(old), None)]
+    after = [_format_address(parent) for parent in topology.coordinators_for_site(_expand_client_facing(new), None)]
     return after[0] if after and not {*before} & {*after} else ""
 
 

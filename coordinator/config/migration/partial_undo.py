@@ -17,9 +17,7 @@ def document(active: expansion.Expanded, goal: expansion.Expanded) -> model.Docu
     """Return the active document with the programs of `goal`. Addresses, sites, core roles, moved roles and the
     instances of standby groups stay where they are, because only the steps of a migration may change them.
     """
-    draft = msgspec.structs.replace(
-        active.document, templates={**active.document.templates, **goal.document.templates}
-    )
+    draft = msgspec.structs.replace(active.document, templates={**active.document.templates, **goal.document.templates})
     places = topology.site_by_server(active.document)
     for name in sorted(active.roles.keys() | goal.roles.keys()):
         current, wanted = active.roles.get(name), goal.roles.get(name)
@@ -39,13 +37,9 @@ def document(active: expansion.Expanded, goal: expansion.Expanded) -> model.Docu
     return draft
 
 
-def _references_resolve(
-    role: expansion.PlacedRole, active: expansion.Expanded, goal: expansion.Expanded
-) -> bool:
+def _references_resolve(role: expansion.PlacedRole, active: expansion.Expanded, goal: expansion.Expanded) -> bool:
     """Return whether the roles to which `role` refers have a server. A server that changes its site has no roles."""
-    referred = (
-        active.roles.get(name) or goal.roles.get(name) for name in map(references.role_of, role.references)
-    )
+    referred = (active.roles.get(name) or goal.roles.get(name) for name in map(references.role_of, role.references))
     return all(placed is None or placed.server for placed in referred)
 
 

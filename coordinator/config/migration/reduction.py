@@ -43,9 +43,7 @@ class _References(msgspec.Struct):
         self.roles.update(references.role_of(reference) for reference in references.in_params(params))
         start_after, standby_on = params.get("start_after"), params.get("standby_on")
         self.roles.update(
-            one
-            for one in (start_after if isinstance(start_after, list | tuple) else ())
-            if isinstance(one, str)
+            one for one in (start_after if isinstance(start_after, list | tuple) else ()) if isinstance(one, str)
         )
         self.servers.update([standby_on] if isinstance(standby_on, str) else ())
 
@@ -93,9 +91,7 @@ class OmittedParts(msgspec.Struct, frozen=True):
             return placed
         return tuple(name for name in placed if name not in self.roles)
 
-    def _whole(
-        self, server: names.ServerName, placed: tuple[names.RoleName, ...]
-    ) -> tuple[names.RoleName, ...]:
+    def _whole(self, server: names.ServerName, placed: tuple[names.RoleName, ...]) -> tuple[names.RoleName, ...]:
         whole = self.lists.get(server)
         if whole is None:
             return placed
@@ -109,11 +105,7 @@ def _map_role_lists(
     without: Container[names.ServerName] = (),
 ) -> dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]]:
     return {
-        site: {
-            server: change(server, tuple(placed))
-            for server, placed in servers.items()
-            if server not in without
-        }
+        site: {server: change(server, tuple(placed)) for server, placed in servers.items() if server not in without}
         for site, servers in document.structure.items()
     }
 
@@ -171,9 +163,7 @@ def _shared(document: model.Document) -> tuple[object, ...]:
     return document.templates, document.aliases, document.requirements
 
 
-def _is_same(
-    first: model.Document, other: model.Document, site: names.SiteName, server: names.ServerName
-) -> bool:
+def _is_same(first: model.Document, other: model.Document, site: names.SiteName, server: names.ServerName) -> bool:
     """Return whether this server and its roles are the same in both documents."""
     placed = first.structure[site][server]
     return (

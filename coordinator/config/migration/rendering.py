@@ -58,7 +58,10 @@ def undo_text(migration_plan: steps.MigrationPlan) -> str:
     last = next((number for number, step in enumerate(migration_plan.steps, 1) if step.final), 0)
     if last:
         return f"step {last} cannot be undone: {migration_plan.steps[last - 1].final}"
-    return f"to undo this, run `tiercast rollout abort` before step {len(migration_plan.steps)}, or `tiercast rollback` after it"
+    return (
+        f"to undo this, run `tiercast rollout abort` before step {len(migration_plan.steps)}, or "
+        "`tiercast rollback` after it"
+    )
 
 
 def count(number: int) -> str:

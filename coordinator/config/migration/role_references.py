@@ -71,9 +71,7 @@ def follow_renames(merged: model.Document, origins: Sequence[model.Document]) ->
     return msgspec.structs.replace(merged, roles=roles) if replacements else merged
 
 
-def renamed_roles(
-    document: model.Document, origins: Sequence[model.Document]
-) -> dict[names.RoleName, names.RoleName]:
+def renamed_roles(document: model.Document, origins: Sequence[model.Document]) -> dict[names.RoleName, names.RoleName]:
     """Return the name in `document` of each role that has another name in one of the `origins`."""
     current = {one.identity: name for name, one in expansion.expand(document).roles.items() if one.server}
     return {
@@ -84,20 +82,14 @@ def renamed_roles(
     }
 
 
-def renamed_by_both(
-    common: model.Document, one: model.Document, other: model.Document
-) -> list[names.RoleName]:
-    """Return the names in `one` of the roles that have another name in each of the three documents, on the same server. A
-    merge would contain such a role twice.
+def renamed_by_both(common: model.Document, one: model.Document, other: model.Document) -> list[names.RoleName]:
+    """Return the names in `one` of the roles that have another name in each of the three documents, on the same server.
+    A merge would contain such a role twice.
     """
     if one.roles.keys() <= common.roles.keys() or other.roles.keys() <= common.roles.keys():
         return []
     first, second, third = (
-        {
-            (role.identity, role.server): name
-            for name, role in expansion.expand(document).roles.items()
-            if role.server
-        }
+        {(role.identity, role.server): name for name, role in expansion.expand(document).roles.items() if role.server}
         for document in (common, one, other)
     )
     return sorted(
@@ -116,9 +108,7 @@ def without_roles(document: model.Document, removed: Collection[names.RoleName])
         return document
     gone = frozenset(removed)
     structure = {
-        site: {
-            server: tuple(name for name in listed if name not in gone) for server, listed in servers.items()
-        }
+        site: {server: tuple(name for name in listed if name not in gone) for server, listed in servers.items()}
         for site, servers in document.structure.items()
     }
     roles = {name: role for name, role in document.roles.items() if name not in gone}

@@ -20,9 +20,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
         topology.site_by_server(plan_input.active.document),
         topology.site_by_server(plan_input.goal.document),
     )
-    older_placements = [
-        (live.servers, topology.site_by_server(live.document)) for live in plan_input.observed.live[1:]
-    ]
+    older_placements = [(live.servers, topology.site_by_server(live.document)) for live in plan_input.observed.live[1:]]
     notes, awaited, places_a_server = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}
     for server, site in sorted(after.items()):
@@ -34,16 +32,10 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
             places_a_server = True
             notes.append(f"{server} is placed on {site}")
             awaited |= {
-                server
-                for holders, places in older_placements
-                if server in holders and places.get(server, site) != site
+                server for holders, places in older_placements if server in holders and places.get(server, site) != site
             }
-    gate = kinds.Precondition(
-        "every server that changes its site has stopped its roles", tuple(sorted(awaited))
-    )
-    draft = (
-        _drop_sites_without_relay(plan_input, _keep_current_relays(plan_input, draft)) if leaves else draft
-    )
+    gate = kinds.Precondition("every server that changes its site has stopped its roles", tuple(sorted(awaited)))
+    draft = _drop_sites_without_relay(plan_input, _keep_current_relays(plan_input, draft)) if leaves else draft
     return kinds.Proposal(draft, (gate,) if places_a_server else (), notes=tuple(notes), leaves=leaves)
 
 

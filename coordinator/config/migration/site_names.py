@@ -34,9 +34,7 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
     behind = awaited & (plan_input.observed.outdated_servers | plan_input.observed.unready.keys())
-    gate = kinds.Precondition(
-        "every server of the renamed site has applied the previous step", tuple(sorted(behind))
-    )
+    gate = kinds.Precondition("every server of the renamed site has applied the previous step", tuple(sorted(behind)))
     return kinds.Proposal(draft, (gate,) if in_progress else (), notes=tuple(notes))
 
 

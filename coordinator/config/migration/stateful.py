@@ -17,8 +17,8 @@ ACTIVE, SYNCED = "active", "synced"
 
 
 def state_key(role: names.RoleName, server: names.ServerName) -> str:
-    """Return the key for looking up the state of a role's instance in `ObservedState.facts`. The state is a word such as
-    `active` or `synced`.
+    """Return the key for looking up the state of a role's instance in `ObservedState.facts`. The state is a word such
+    as `active` or `synced`.
     """
     return f"stateful.{role}@{server}"
 
@@ -31,8 +31,8 @@ def handover_wait_reason_key(contest: str) -> str:
 
 
 def handover_failure_key(contest: str) -> str:
-    """Return a key for `ObservedState.facts`. The value under this key explains why the last handover in the standby set
-    `contest` was abandoned.
+    """Return a key for `ObservedState.facts`. The value under this key explains why the last handover in the standby
+    set `contest` was abandoned.
     """
     return f"stateful.{contest}!"
 
@@ -55,14 +55,9 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
             if standby_server and standby_server != new.params.get("standby_on"):
                 gates.append(_takeover_precondition(plan_input, old))
                 notes.append(f"{name} leaves {standby_server}")
-        elif new.server not in topology.site_by_server(
-            draft
-        ):  # the server changes its site or its address first
+        elif new.server not in topology.site_by_server(draft):  # the server changes its site or its address first
             draft = _restore_placement(plan_input, draft, old)
-        elif (
-            standby_server != new.server
-            and old.server in plan_input.observed.stranded & plan_input.observed.absent
-        ):
+        elif standby_server != new.server and old.server in plan_input.observed.stranded & plan_input.observed.absent:
             continue  # no other server has its data: rule D4 rejects the move unless it is overridden
         elif standby_server != new.server and _waits_for_its_group(plan_input, draft, old):
             draft = _restore_placement(plan_input, draft, old)
@@ -81,26 +76,18 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
 def _other_instances(plan_input: kinds.PlanInput, placed: expansion.PlacedRole) -> list[standby.Instance]:
     """Return the instances in the standby set of the role `placed`, except for that role's own instances."""
     standby_group = standby.group_of(plan_input.active, placed)
-    return (
-        [] if standby_group is None else [one for one in standby_group.instances if one.role != placed.name]
-    )
+    return [] if standby_group is None else [one for one in standby_group.instances if one.role != placed.name]
 
 
 def _other_active(plan_input: kinds.PlanInput, placed: expansion.PlacedRole) -> standby.Instance | None:
     facts = plan_input.observed.facts
     return next(
-        (
-            one
-            for one in _other_instances(plan_input, placed)
-            if facts.get(state_key(one.role, one.server)) == ACTIVE
-        ),
+        (one for one in _other_instances(plan_input, placed) if facts.get(state_key(one.role, one.server)) == ACTIVE),
         None,
     )
 
 
-def _waits_for_its_group(
-    plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
-) -> bool:
+def _waits_for_its_group(plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> bool:
     """Return whether the move of a role must be postponed, because all other roles of its standby group are already
     moving.
 
@@ -160,9 +147,7 @@ def _precondition(
     if state == SYNCED and _other_instances(plan_input, placed):
         problem = "it is still a standby, and no other role of its group is active"
     standby_group = standby.name_of(placed) if placed.lease else placed.name
-    if SYNCED not in states and (
-        abandoned := plan_input.observed.facts.get(handover_failure_key(standby_group), "")
-    ):
+    if SYNCED not in states and (abandoned := plan_input.observed.facts.get(handover_failure_key(standby_group), "")):
         return kinds.Precondition(text, closed=abandoned, halts=True)
     if explanation := plan_input.observed.facts.get(handover_wait_reason_key(standby_group), ""):
         problem += f"; {explanation}"
@@ -186,9 +171,7 @@ def _keep_with_new_standby(
     return edits.with_role(document, old.name, _with_standby_on(document.roles[old.name], other))
 
 
-def _restore_placement(
-    plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
-) -> model.Document:
+def _restore_placement(plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
     """Put a moving role back on its old server, and return the updated draft of the next migration step. If the
     draft lacks that server's site, the site is added.
     """
@@ -198,9 +181,7 @@ def _restore_placement(
     return edits.place_role(draft, old.name, (site, old.server), plan_input.active.document)
 
 
-def _keep_old_server(
-    plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
-) -> model.Document:
+def _keep_old_server(plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
     """Keep a moving role's old server in the next migration step, even if the goal document removes that server.
     Return the updated draft of the step.
     """
@@ -212,9 +193,7 @@ def _keep_old_server(
     return edits.place_server(draft, (site, old.server), plan_input.active.document)
 
 
-def _old_site(
-    plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole
-) -> names.SiteName:
+def _old_site(plan_input: kinds.PlanInput, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
     """Return the site of a moving role's old server, according to the draft of the next migration step."""
     assert old.server is not None
     assert old.site is not None

@@ -50,8 +50,8 @@ KINDS: Mapping[str, kinds.Kind] = {
 """The `propose` function for each kind of change, in the order in which they edit the draft of the next step.
 
 Functions that place roles come before functions that read placements. `mic` follows them, because it has to revert
-the moves of any roles that must stay with the coordinator. `admin_endpoints` and `role_references` come last, because they
-inspect the draft that results from all other edits.
+the moves of any roles that must stay with the coordinator. `admin_endpoints` and `role_references` come last, because
+they inspect the draft that results from all other edits.
 """
 
 
@@ -201,9 +201,7 @@ def _predict_settled(observed: kinds.ObservedState) -> kinds.ObservedState:
     """Predict the system state after every server has reconnected and applied the active document. The planner uses
     this prediction for the steps that follow a wait.
     """
-    return msgspec.structs.replace(
-        observed, live=observed.live[:1], unready={}, absent=frozenset(), skipped=()
-    )
+    return msgspec.structs.replace(observed, live=observed.live[:1], unready={}, absent=frozenset(), skipped=())
 
 
 def _add_unmet_preconditions(outcome: Outcome, wait: Wait) -> Outcome:
@@ -230,10 +228,7 @@ def _expand_active_and_goal(
     active = model.normalise(active)
     goal = model.normalise(goal, active)
     pair = _ActiveAndGoal(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
-    live = (
-        msgspec.structs.replace(one, document=active) if one.document == active else one
-        for one in observed.live
-    )
+    live = (msgspec.structs.replace(one, document=active) if one.document == active else one for one in observed.live)
     return pair, msgspec.structs.replace(observed, live=tuple(live))
 
 
@@ -244,13 +239,8 @@ def _predict_after(step: Step, observed: kinds.ObservedState) -> kinds.ObservedS
     if step.action is not None:
         return msgspec.structs.replace(observed, **step.action.effects)
     before = observed.live[0]
-    away = (
-        observed.absent
-        & topology.site_by_server(before.document).keys() - observed.unenrolled - observed.stranded
-    )
-    live = [
-        transition.DocumentInUse(None, step.document, attached=before.attached, inhabited=before.inhabited)
-    ]
+    away = observed.absent & topology.site_by_server(before.document).keys() - observed.unenrolled - observed.stranded
+    live = [transition.DocumentInUse(None, step.document, attached=before.attached, inhabited=before.inhabited)]
     if away:
         live.append(transition.DocumentInUse(None, before.document, away))
     # by then, clients may use another endpoint
@@ -269,11 +259,7 @@ def _next_or_partial_undo(
     if draft == pair.active.document or _validate_intermediate(draft, pair, observed):
         return outcome
     plan = _plan(draft, observed)
-    return (
-        outcome
-        if plan.refusals
-        else Step(draft, ("the programs return to their earlier settings",), plan=plan)
-    )
+    return outcome if plan.refusals else Step(draft, ("the programs return to their earlier settings",), plan=plan)
 
 
 def _compute_next_step(
@@ -298,9 +284,7 @@ def _compute_next_step(
     if draft == pair.active.document:
         actions = [action for proposal in proposals for action in proposal.actions]
         if not actions:
-            message = (
-                "the migration cannot find a further step from the active document towards the new document"
-            )
+            message = "the migration cannot find a further step from the active document towards the new document"
             return Refused((transition.Refusal("steps", message, (LESS,)),))
         return Step(draft, (actions[0].text,), gates, actions[0], final=final)
     if draft is not pair.goal.document:
@@ -375,26 +359,21 @@ def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[
     }
     for name, server in sorted(draft.servers.items()):
         address = next(
-            (
-                one
-                for one in server.interfaces.values()
-                if leaving.get((private.get(name), one), name) != name
-            ),
+            (one for one in server.interfaces.values() if leaving.get((private.get(name), one), name) != name),
             None,
         )
         if address is not None:
             yield transition.Refusal(
                 "D3",
-                f"{name} would have the address {address} of {leaving[private.get(name), address]}, but that server needs the address until its roles have moved to {name}",
+                f"{name} would have the address {address} of {leaving[private.get(name), address]}, but that server "
+                f"needs the address until its roles have moved to {name}",
                 (f"give {name} an address that no server has, and apply", "then apply this document"),
             )
 
 
 def _to_refusal(finding: findings.Finding) -> transition.Refusal:
     steps = (LESS, *([finding.hint] if finding.hint else []))
-    return transition.Refusal(
-        finding.rule, f"an intermediate document would be invalid: {finding.message}", steps
-    )
+    return transition.Refusal(finding.rule, f"an intermediate document would be invalid: {finding.message}", steps)
 
 
 def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
@@ -408,11 +387,7 @@ def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
             "or override D4 and D10 with a reason, if the server and its data are permanently lost",
         )
     elif not advice:
-        first = (
-            "place a role of type ws on a connected server"
-            if refusal.rule == "D12"
-            else "make a smaller change"
-        )
+        first = "place a role of type ws on a connected server" if refusal.rule == "D12" else "make a smaller change"
         advice = (f"{first}, and apply", "then apply this document")
     return msgspec.structs.replace(refusal, steps=advice)
 

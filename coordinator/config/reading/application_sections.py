@@ -30,9 +30,7 @@ def declared_applications(files: _Files) -> frozenset[str]:
 
 def declared_templates(files: _Files) -> frozenset[str]:
     """Return the role templates of a valid source, including those that the compiler omits."""
-    contents = [
-        _content(tuple(files), piece) for piece in section_index.build(tuple(files)).pieces if piece.keys
-    ]
+    contents = [_content(tuple(files), piece) for piece in section_index.build(tuple(files)).pieces if piece.keys]
     sections = (section or {} for one in contents for section in (one, *(one.get(KEY) or {}).values()))
     return frozenset(name for section in sections for name in section.get("templates") or ())
 
@@ -105,9 +103,7 @@ def with_value(files: Files, path: Sequence[str], value: object) -> Files:
             parent[path[-1]] = value
             if value is msgspec.UNSET:
                 del parent[path[-1]]
-            edited = _replace_lines(
-                files, piece.file, piece.start, piece.end, _yaml_document_lines(piece, whole)
-            )
+            edited = _replace_lines(files, piece.file, piece.start, piece.end, _yaml_document_lines(piece, whole))
             return with_sections(files, edited, path[1:2]) if path[0] == KEY else edited
     raise errors.UsageError(f"the document has no entry {findings.format_path(tuple(path[:2]))}")
 
@@ -234,9 +230,7 @@ def _find_section_document(files: Files, name: str) -> section_index.YamlDocumen
 
 def _content(files: Files, piece: section_index.YamlDocumentEntry) -> dict[str, Any]:
     parts = section_index.parts((files[piece.file],), needs_marks=True)
-    return next(
-        section_index.data_with_spelling(part) for _, text, part in parts if text.lines_before == piece.start
-    )
+    return next(section_index.data_with_spelling(part) for _, text, part in parts if text.lines_before == piece.start)
 
 
 def _section(files: Files, name: str) -> dict[str, Any]:
@@ -262,9 +256,7 @@ def _splice(files: Files, piece: section_index.YamlDocumentEntry, name: str, sec
         start = own.key if keeps_comment else own.start
         return _replace_lines(files, piece.file, start, own.end, _shift_lines(section, own.margin))
     if last := [block for block in piece.sections.values() if block][-1:]:
-        return _replace_lines(
-            files, piece.file, last[0].end, last[0].end, _shift_lines(section, last[0].margin)
-        )
+        return _replace_lines(files, piece.file, last[0].end, last[0].end, _shift_lines(section, last[0].margin))
     lines = [f"{KEY}:", *_shift_lines(section, _MARGIN)]
     if outer is not None:
         return _replace_lines(files, piece.file, outer.key, outer.key + 1, _shift_lines(lines, outer.margin))

@@ -1,8 +1,8 @@
 """Combines two edits of a source file by its content. The module is pure.
 
-A merge of texts keeps comments and layout, but it misplaces an edit among similar entries, and it repeats what both sides
-have added. Its result is therefore compared with the merged content. If the two differ, only the entries that must
-change are written anew, and their comments move above them.
+A merge of texts keeps comments and layout, but it misplaces an edit among similar entries, and it repeats what both
+sides have added. Its result is therefore compared with the merged content. If the two differ, only the entries that
+must change are written anew, and their comments move above them.
 """
 
 import contextlib
@@ -34,9 +34,7 @@ class _ConflictError(Exception):
     """Both sides have changed the same value."""
 
 
-def merge(
-    common: str, one: str, other: str, candidate: str | None, *, other_wins: bool = False
-) -> str | None:
+def merge(common: str, one: str, other: str, candidate: str | None, *, other_wins: bool = False) -> str | None:
     """Return the file `other` with the edits that `one` has made to `common`. `candidate` is the merge of the texts.
     It is the result if it has the right content, or if both sides have edited the same list or string. With
     `other_wins`, a value that both sides have edited stays as it is in `other`.
@@ -88,9 +86,7 @@ def _merge_value(old: Any, one: Any, other: Any, path: str, *, other_wins: bool)
         return one
     is_removed = one is _MISSING or other is _MISSING
     present = [value for value in (old, one, other) if value is not _MISSING]
-    if all(isinstance(value, dict) for value in present) and (
-        not is_removed or path.rpartition("/")[2] in _CONTAINERS
-    ):
+    if all(isinstance(value, dict) for value in present) and (not is_removed or path.rpartition("/")[2] in _CONTAINERS):
         maps = [{} if value is _MISSING else value for value in (old, one, other)]
         entries = {
             key: _merge_value(
@@ -119,8 +115,9 @@ def _merge_value(old: Any, one: Any, other: Any, path: str, *, other_wins: bool)
 
 
 def _merge_grant_list(old: list[Any], one: list[Any], other: list[Any]) -> list[Any]:
-    """Merge the users or the key prefixes of a grant, so that no entry returns that either side has removed. If both sides
-    have added or removed the same entry, `other` has revised the edit of `one`, whose other additions therefore lapse.
+    """Merge the users or the key prefixes of a grant, so that no entry returns that either side has removed. If both
+    sides have added or removed the same entry, `other` has revised the edit of `one`, whose other additions therefore
+    lapse.
     """
     removed, added = (
         [entry for entry in old if entry not in one],
@@ -133,9 +130,7 @@ def _merge_grant_list(old: list[Any], one: list[Any], other: list[Any]) -> list[
 def _rewritten_texts(text: str, merged: Sequence[dict[str, Any]]) -> Iterator[str]:
     """Yield versions of a file with other content, starting with the one that keeps most of the text."""
     if text.lstrip().startswith("{") and len(merged) == 1:
-        with contextlib.suppress(
-            msgspec.DecodeError
-        ):  # YAML in flow style can have numbers that JSON cannot spell
+        with contextlib.suppress(msgspec.DecodeError):  # YAML in flow style can have numbers that JSON cannot spell
             yield msgspec.json.format(msgspec.json.encode(merged[0]), indent=2).decode() + "\n"
     lines, edits = section_index.lines(("", text)), list[_Edit]()
     parts = section_index.parts((("", text),), needs_marks=True)
@@ -152,8 +147,8 @@ def _rewritten_texts(text: str, merged: Sequence[dict[str, Any]]) -> Iterator[st
 def _edits_of_map(
     lines: Sequence[str], mark: positions.PositionNode, end: int, old: object, new: object
 ) -> list[_Edit] | None:
-    """Return the edits of a map that ends before the line `end`, in the order of the file. Return None if the value must
-    be written as a whole, because it is not a map in block style.
+    """Return the edits of a map that ends before the line `end`, in the order of the file. Return None if the value
+    must be written as a whole, because it is not a map in block style.
     """
     if not (isinstance(old, dict) and isinstance(new, dict) and isinstance(mark.below, dict) and old and new):
         return None

@@ -166,9 +166,7 @@ def read_traced(
             else (None, None, None)
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
-        document = (
-            None if document is None else rollout_settings.for_older_servers(document, has_keep=has_keep)
-        )
+        document = None if document is None else rollout_settings.for_older_servers(document, has_keep=has_keep)
         is_valid = catalogue is not None and not findings.has_errors(collector.result())
         if (
             is_valid
@@ -214,9 +212,7 @@ def _pause_gc() -> Iterator[None]:
 def _decode_sources(sources: Sequence[Source], collector: findings.Findings) -> dict[str, str]:
     size = sum(len(file.data) for file in sources)
     if size > limits.DOCUMENT_BYTES:
-        collector.error(
-            "S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})"
-        )
+        collector.error("S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})")
         return {}
     if not sources:
         collector.error(
@@ -256,9 +252,7 @@ def _compile_and_validate(
     missing = (*lost.paths, *repaired.lost)
     if repaired.document is None or not whole or (is_source and (missing or repaired.faults)):
         return None, None, None
-    if not is_source and any(
-        fault.at_key and source.schema_allows_key(fault.path) for fault in repaired.faults
-    ):
+    if not is_source and any(fault.at_key and source.schema_allows_key(fault.path) for fault in repaired.faults):
         return None, None, None
     broken = findings.has_errors(collector.result())
     faulty = [*missing, *(fault.path for fault in repaired.faults if not fault.at_key and not fault.missing)]
@@ -274,9 +268,7 @@ def _compile_and_validate(
         with contextlib.suppress(RecursionError, ValueError):  # rule S19 reports the cause
             document = model.normalise(document, memo.last.document)
     for finding in (
-        ()
-        if catalogue is None
-        else validation.validate(document, catalogue, lost=missing, origin=origin, memo=memo)
+        () if catalogue is None else validation.validate(document, catalogue, lost=missing, origin=origin, memo=memo)
     ):
         if finding.path in lost.stand_ins:
             collector.remove_hints_at(finding.path)
@@ -314,9 +306,7 @@ def _report_type_errors(
                     f"the key {fault.path[-1]!r} requires `schema: {model.SOURCE_SCHEMA}`",
                     shape_hints.UPGRADE,
                 )
-            finding = findings.Finding(
-                _RULE_OF_MISSING.get(fault.missing, "S00"), "error", fault.path, message, hint
-            )
+            finding = findings.Finding(_RULE_OF_MISSING.get(fault.missing, "S00"), "error", fault.path, message, hint)
             collector.add(_add_position(parts, finding, key=fault.at_key))
 
 
@@ -357,7 +347,10 @@ def _empty_key_removal_warnings(
                     path = (section, name, f"{kind}s", key)
                     if entry is None and site.like is not None and not _spelling(parts, path):
                         message = f"the key {key} has no value, which removes the inherited {kind}"
-                        hint = f"to keep the {kind}, write `{key}: {{}}` or delete the key; to remove the {kind}, write `{key}: null`"
+                        hint = (
+                            f"to keep the {kind}, write `{key}: {{}}` or delete the key; to remove the "
+                            f"{kind}, write `{key}: null`"
+                        )
                         yield findings.Finding("S06", "warning", path, message, hint)
 
 

@@ -79,9 +79,7 @@ def is_blank(text: str) -> bool:
     return _CONTENT.search(text) is None
 
 
-def split_documents(
-    file: str, text: str, collector: findings.Findings, lost: RejectedPaths
-) -> Iterator[Text]:
+def split_documents(file: str, text: str, collector: findings.Findings, lost: RejectedPaths) -> Iterator[Text]:
     """Yield the YAML documents of a text; there is always at least one. A document that contains only comments is
     joined to the next document.
     """

@@ -17,9 +17,7 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 """The sections that every valid document needs. An empty one is reported as an error instead of being filled in."""
 
 
-def fill_empty_keys(
-    document: Mapping[str, Any], kind: type[model.Document] = model.Document
-) -> dict[str, Any]:
+def fill_empty_keys(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
     """Fill in the keys that have no value, and return the updated document. Such a key gets an empty map or list if
     the format expects one.
     """

@@ -68,9 +68,7 @@ _Item = tuple[str, Any, findings.Path]
 """A name, a value, and the value's path in the flat document."""
 
 
-def _explain_value(
-    traced: document_reading.TracedReading, name: str, value: object, path: findings.Path
-) -> Value:
+def _explain_value(traced: document_reading.TracedReading, name: str, value: object, path: findings.Path) -> Value:
     document = traced.reading.document
     assert document is not None
     if traced.compiled is not None and path[0] != "sites":

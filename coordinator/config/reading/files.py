@@ -80,9 +80,7 @@ class _Reader:
                     continue
                 if _has_file_type(entry, stat.S_ISDIR):
                     waiting.append(entry)
-                elif entry.suffix.lower() in ENDINGS and (
-                    entry.is_symlink() or _has_file_type(entry, stat.S_ISREG)
-                ):
+                elif entry.suffix.lower() in ENDINGS and (entry.is_symlink() or _has_file_type(entry, stat.S_ISREG)):
                     yield entry
                 else:
                     self._left_out(_display_path(entry))

@@ -2,8 +2,8 @@
 they are needed.
 
 Keys must be unique, numbers must be within the range that the module `scalars` accepts, and lone surrogates are
-rejected. There are two parsers: `parse` is fast, and `parse_with_marks` also records positions and errors. `parse` succeeds
-if and only if `parse_with_marks` reports no error, and both then return the same value.
+rejected. There are two parsers: `parse` is fast, and `parse_with_marks` also records positions and errors. `parse`
+succeeds if and only if `parse_with_marks` reports no error, and both then return the same value.
 """
 
 import bisect
@@ -70,9 +70,7 @@ def problem(error: json.JSONDecodeError) -> str:
 def hint(error: json.JSONDecodeError) -> str:
     """Return a hint on how to correct a JSON syntax error, or an empty string if there is no hint for this error."""
     if error.doc[error.pos : error.pos + 2] in {"//", "/*"}:
-        return (
-            "JSON does not allow comments; remove the comment, or use YAML, in which a comment starts with #"
-        )
+        return "JSON does not allow comments; remove the comment, or use YAML, in which a comment starts with #"
     return next((text for begin, text in _HINTS.items() if error.msg.startswith(begin)), "")
 
 
@@ -123,9 +121,7 @@ def _number(written: str) -> scalars.Scalar:
     return scalars.resolve(written)
 
 
-def parse_with_marks(
-    source: document_stream.Text, begin: int
-) -> tuple[dict[str, Any], positions.PositionNode]:
+def parse_with_marks(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], positions.PositionNode]:
     """Parse the object at offset `begin`, return it with its source positions, and report every error.
 
     Raises `json.JSONDecodeError` or `NotStrictError` if parsing cannot continue.
@@ -179,9 +175,7 @@ class _PositionTrackingParser:
         position = self._after(position)
         while self._text[position : position + 1] != "}":
             if self._text[position : position + 1] != '"':
-                raise json.JSONDecodeError(
-                    "Expecting property name enclosed in double quotes", self._text, position
-                )
+                raise json.JSONDecodeError("Expecting property name enclosed in double quotes", self._text, position)
             name, end = self._scalar(self._text, position)
             self._path.append(name)
             place = self._line_and_column(position)

@@ -75,11 +75,7 @@ class ParsedPart:
         """Return how many leading components of `path` exist in this text."""
         value: Any = self.value
         for depth, part in enumerate(path):
-            inside = (
-                part in value
-                if isinstance(value, dict)
-                else isinstance(value, list) and part in range(len(value))
-            )
+            inside = part in value if isinstance(value, dict) else isinstance(value, list) and part in range(len(value))
             if not inside:
                 return depth
             value = value[part]
@@ -187,9 +183,7 @@ def _report_second_document(first: ParsedPart, part: ParsedPart, collector: find
     message = f"this file is a second complete document in addition to {first_position.file}"
     hint = "pass only one of the two files, or move the other out of the folder"
     collector.add(
-        findings.Finding(
-            "S00", "error", ("schema",), message, hint, position.file, position.line, position.column
-        )
+        findings.Finding("S00", "error", ("schema",), message, hint, position.file, position.line, position.column)
     )
 
 
@@ -208,7 +202,5 @@ def _report_duplicates(
         position = part.position(path, key=True)
         message = f"{findings.format_path(path)} is defined both here and in {first}"
         place = (position.file, position.line, position.column)
-        collector.add(
-            findings.Finding("S00", "error", path, message, "remove one of the definitions", *place)
-        )
+        collector.add(findings.Finding("S00", "error", path, message, "remove one of the definitions", *place))
         lost.parts.append(path)

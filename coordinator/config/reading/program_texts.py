@@ -78,9 +78,7 @@ def _programs(document: Mapping[str, Any]) -> Iterator[tuple[findings.Path, dict
                     yield (*path, name), params
 
 
-def _inherited_definitions(
-    name: str, site: Mapping[str, Any], site_templates: Mapping[str, Any]
-) -> Iterator[object]:
+def _inherited_definitions(name: str, site: Mapping[str, Any], site_templates: Mapping[str, Any]) -> Iterator[object]:
     """Yield the definitions of a site's role in the site templates that the site inherits from."""
     seen = set()
     while (parent := _first_string_value([site], "like")) in site_templates and parent not in seen:

@@ -32,7 +32,9 @@ class UnreadableError(errors.UsageError):
 
 
 class EntryLineRange(msgspec.Struct, frozen=True):
-    """The lines of one entry of a map in block style. Lines count from 0, and `end` is the first line after the entry."""
+    """The lines of one entry of a map in block style. Lines count from 0, and `end` is the first line after
+    the entry.
+    """
 
     start: int
     """The first line of the comments directly above the key, or else the line of the key."""
@@ -75,9 +77,7 @@ def lines(file: tuple[str, str]) -> list[str]:
     return _decode(*file).split("\n")
 
 
-def parts(
-    files: Files, *, needs_marks: bool = False
-) -> Iterator[tuple[int, document_stream.Text, merge.ParsedPart]]:
+def parts(files: Files, *, needs_marks: bool = False) -> Iterator[tuple[int, document_stream.Text, merge.ParsedPart]]:
     """Yield the number of the file, the text and the content of each YAML document. Raises `UsageError` if a file is
     unreadable.
     """
@@ -85,9 +85,7 @@ def parts(
     for number, (name, written) in enumerate(files):
         whole = _decode(name, written)
         for text in (
-            ()
-            if document_stream.is_blank(whole)
-            else document_stream.split_documents(name, whole, collector, lost)
+            () if document_stream.is_blank(whole) else document_stream.split_documents(name, whole, collector, lost)
         ):
             part = merge.read(text, needs_marks=needs_marks)
             _raise_first_error(collector)
@@ -149,9 +147,7 @@ def _decode(name: str, text: str) -> str:
         return decoding.document(text.encode(errors="surrogatepass"))
     except decoding.NotTextError as error:
         place = positions.Position(name, error.line, error.column)
-        raise errors.UsageError(
-            f"{place}: the file is not {error.expected_encoding}", hint=error.hint
-        ) from None
+        raise errors.UsageError(f"{place}: the file is not {error.expected_encoding}", hint=error.hint) from None
 
 
 def _raise_first_error(collector: findings.Findings) -> None:

@@ -62,9 +62,7 @@ def _compare(old: _Content, new: _Content) -> Edits:
 @functools.lru_cache(maxsize=4)  # the active, the staged and the uploaded files, and a candidate
 def _read_content(files: Files) -> _Content:
     whole = section_index.join_data(part for _, _, part in section_index.parts(files, needs_marks=True))
-    owners: dict[Path, Any] = {(): whole} | {
-        (KEY, name): section for name, section in _entries(whole, KEY).items()
-    }
+    owners: dict[Path, Any] = {(): whole} | {(KEY, name): section for name, section in _entries(whole, KEY).items()}
     variables = {}
     for prefix, owner in owners.items():
         sites = _entries(owner, "sites")

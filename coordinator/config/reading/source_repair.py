@@ -64,17 +64,12 @@ def with_fixed_values(files: Files, compiled: model.Document, target: model.Docu
         }
         for keys in sorted({keys for side in (before, after) for own in side.values() for keys in own}):
             values = [
-                {name: own.get(keys, msgspec.UNSET) for name, own in side.items()}
-                for side in (before, after, escaped)
+                {name: own.get(keys, msgspec.UNSET) for name, own in side.items()} for side in (before, after, escaped)
             ]
             if values[0] != values[1]:
                 _fix_parameter(*found, keys, values)
     texts = [content_merge.with_content(text, own) for (_, text), own in zip(files, contents, strict=True)]
-    return (
-        tuple((name, text) for (name, _), text in zip(files, texts, strict=True) if text)
-        if all(texts)
-        else ()
-    )
+    return tuple((name, text) for (name, _), text in zip(files, texts, strict=True) if text) if all(texts) else ()
 
 
 def _definitions(

@@ -8,9 +8,7 @@ import msgspec
 import yaml
 
 _FORBIDDEN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-_ESCAPES = (
-    "in double quotes, a backslash starts an escape sequence; write \\\\, or put the text in single quotes"
-)
+_ESCAPES = "in double quotes, a backslash starts an escape sequence; write \\\\, or put the text in single quotes"
 _INDENTATION = "indent the keys of one map, or the items of one list, by the same number of spaces"
 _TABS = "indent with spaces"
 _SHOWN = 60  # characters of a value that a hint repeats
@@ -109,7 +107,8 @@ def explain(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
         return ParseError(
             _place(mark),
             message,
-            f"the line contains the character U+{ord(odd[0]):04X}, which looks like a space; replace it with a normal space",
+            f"the line contains the character U+{ord(odd[0]):04X}, which looks like a space; replace "
+            "it with a normal space",
         )
     joined = _missing_colon_error(lines, mark.line) if problem == _NOT_HERE else None
     if joined is not None:
@@ -146,9 +145,7 @@ def _foreign_syntax_error(match: re.Match[str]) -> ParseError:
             "syntax: this line is a Markdown code fence",
             "remove this line and the closing code fence at the end of the block",
         )
-    return ParseError(
-        (line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #"
-    )
+    return ParseError((line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #")
 
 
 def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts from 0
@@ -177,6 +174,4 @@ def _hint_for_character(lines: Sequence[str], mark: Any, problem: str) -> str:  
         return _TABS
     if character in {":", ","}:
         return "put text that starts with a colon or comma, such as an IPv6 address, in quotes"
-    return (
-        f"put text that starts with {character} in quotes" if character and character in _INDICATORS else ""
-    )
+    return f"put text that starts with {character} in quotes" if character and character in _INDICATORS else ""

@@ -10,9 +10,7 @@ _OWNERS = ("site_templates", "sites", "servers", "roles", "applications")
 Spelling = Callable[[findings.Path], str]
 
 
-def keep_spelling(
-    owner: dict[str, Any], spelling: Spelling, path: findings.Path = ()
-) -> dict[findings.Path, float]:
+def keep_spelling(owner: dict[str, Any], spelling: Spelling, path: findings.Path = ()) -> dict[findings.Path, float]:
     """Replace each number in a variable with its source text if the number would print differently. The data is
     modified in place. Return the replaced numbers by path, because file templates calculate with them.
     """
@@ -27,9 +25,7 @@ def keep_spelling(
     return numbers
 
 
-def _respell(
-    container: object, spelling: Spelling, path: findings.Path
-) -> Iterator[tuple[findings.Path, float]]:
+def _respell(container: object, spelling: Spelling, path: findings.Path) -> Iterator[tuple[findings.Path, float]]:
     if not isinstance(container, dict | list):
         return
     for key, value in list(container.items() if isinstance(container, dict) else enumerate(container)):

@@ -163,18 +163,14 @@ class _Composer:
         value, below = self._mapping() if kind is yaml.MappingStartEvent else self._sequence()
         return value, positions.PositionNode(line, column, key_line, key_column, below)
 
-    def _scalar(
-        self, event: _Event, key_line: int, key_column: int
-    ) -> tuple[scalars.Scalar, positions.PositionNode]:
+    def _scalar(self, event: _Event, key_line: int, key_column: int) -> tuple[scalars.Scalar, positions.PositionNode]:
         start, text, value = event.start_mark, event.value, event.value
         if self._hidden:
             text = value = _restore_hidden_characters(text, event.style)
         if not event.style and text[:1] in scalars.STARTS:
             value = self._resolve(event, text)
         written = "" if value is text else text
-        return value, positions.PositionNode(
-            start.line + 1, start.column + 1, key_line, key_column, None, written
-        )
+        return value, positions.PositionNode(start.line + 1, start.column + 1, key_line, key_column, None, written)
 
     def _resolve(self, event: _Event, text: str) -> scalars.Scalar:
         try:

@@ -80,7 +80,10 @@ def _check_core_roles(scope: rule_input.Scope, collector: findings.Findings) -> 
         for role in scope.expanded.by_type.get(names.RoleTypeName(kind), ()):
             if (name := applications.of_role(scope.document, role.name)) != applications.DEFAULT:
                 template = findings.format_path(collector.source_path(_path(scope, _DependencySource(role))))
-                message = f"{role.name} is a core role of type {kind}, so it cannot belong to the application {name} (see {template})"
+                message = (
+                    f"{role.name} is a core role of type {kind}, so it cannot belong to the "
+                    f"application {name} (see {template})"
+                )
                 hint = "move the template to the top-level section `templates`"
                 collector.error("S08", ("roles", role.name, "like"), message, hint)
 
@@ -97,9 +100,7 @@ def _sharing_pairs(
 ) -> Iterator[tuple[_DependencySource, _DependencySource]]:
     """Pair each user of a thing with the first user of that thing."""
     first: dict[Hashable, _DependencySource] = {}
-    return (
-        (place, other) for thing, place in users if (other := first.setdefault(thing, place)) is not place
-    )
+    return ((place, other) for thing, place in users if (other := first.setdefault(thing, place)) is not place)
 
 
 def _roles_with_parameter(scope: rule_input.Scope, name: str) -> Iterator[_Role]:
@@ -115,19 +116,13 @@ def _shared_worker_dependencies(scope: rule_input.Scope) -> Iterator[_RoleDepend
         for _name, roles in topology.roles_by_node(scope.expanded, server):
             for role in roles[1:] if roles[0].node is not None else ():
                 places = _DependencySource(role, "node"), _DependencySource(roles[0], "node")
-                yield _RoleDependency(
-                    *places, "shares a worker process with", "give the roles different `node` names"
-                )
+                yield _RoleDependency(*places, "shares a worker process with", "give the roles different `node` names")
 
 
 def _standby_group_dependencies(scope: rule_input.Scope) -> Iterator[_RoleDependency]:
     members = (role for role in _roles_with_parameter(scope, "standby") if role.type == references.PROCESS)
-    for places in _sharing_pairs(
-        (role.group, _DependencySource(role, "group")) for role in members if role.group
-    ):
-        yield _RoleDependency(
-            *places, "shares a standby group with", "give the roles different `group` names"
-        )
+    for places in _sharing_pairs((role.group, _DependencySource(role, "group")) for role in members if role.group):
+        yield _RoleDependency(*places, "shares a standby group with", "give the roles different `group` names")
 
 
 def _shared_secret_dependencies(scope: rule_input.Scope) -> Iterator[_RoleDependency]:

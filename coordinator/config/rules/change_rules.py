@@ -4,8 +4,8 @@ rules D14 and D15.
 The rules check whether a new document can safely replace a running document in a single step. Each reason
 against the change is an `Obstacle`.
 
-Each rule is a function of a `document_pair.ChangeRuleInput`, so its result depends only on the two documents and the given
-state of the system. The module `transition` applies overrides and decides whether the change is allowed.
+Each rule is a function of a `document_pair.ChangeRuleInput`, so its result depends only on the two documents and the
+given state of the system. The module `transition` applies overrides and decides whether the change is allowed.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -36,7 +36,10 @@ BY_ABSENCE: frozenset[str] = frozenset({"D9", "D10", "D12"})
 Steps = tuple[str, ...]
 
 IN_STEPS: Steps = (
-    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for a migration",
+    (
+        "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be "
+        "used for a migration"
+    ),
 )
 """The advice that is shown if a rejected change can be made as a migration instead."""
 
@@ -76,7 +79,8 @@ def _mic_servers(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle
     yield Obstacle(
         "D1",
         "mic",
-        f"the coordinator would move from {_format_list(old)} to {_format_list(new)}, but the store's members would not move with it",
+        f"the coordinator would move from {_format_list(old)} to {_format_list(new)}, but the store's members would "
+        "not move with it",
         IN_STEPS,
     )
 
@@ -92,7 +96,8 @@ def _mic_without_store(rule_input: document_pair.ChangeRuleInput) -> Iterator[Ob
     yield Obstacle(
         "D1",
         "store",
-        f"the coordinator would run on {_format_list(new)} without the store, which is on {_format_list(members)}, so the coordinator could not start; an override does not allow this change",
+        f"the coordinator would run on {_format_list(new)} without the store, which is on {_format_list(members)}, so "
+        "the coordinator could not start; an override does not allow this change",
         IN_STEPS,
         lifted=False,
     )
@@ -107,7 +112,8 @@ def _mic_site(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     yield Obstacle(
         "D2",
         "mic",
-        f"the master site would move from {old!r} to {new!r}, and offline servers would keep connecting to the old site",
+        f"the master site would move from {old!r} to {new!r}, and offline servers would keep "
+        "connecting to the old site",
         IN_STEPS,
     )
 
@@ -119,7 +125,8 @@ def _check_address_exchange(
         yield Obstacle(
             "D3",
             ", ".join(servers),
-            f"{', '.join(servers)} would exchange their addresses, so each would have to wait for another to release its address",
+            f"{', '.join(servers)} would exchange their addresses, so each would have to wait for "
+            "another to release its address",
             (f"give {servers[0]} an unused address, and apply", "then apply this document"),
             concerns=_possible_client_servers(rule_input, *servers),
         )
@@ -150,9 +157,7 @@ def _addresses(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         if control[0] != control[1]:
             moved.setdefault(expansion.control_interface(new), control)
         still_served = (
-            {address for addresses in new.former.values() for address in addresses}
-            if rule_input.stepping
-            else ()
+            {address for addresses in new.former.values() for address in addresses} if rule_input.stepping else ()
         )
         for alias, (before, after) in sorted(moved.items()):
             if before in still_served or model.AUTO in {before, after}:  # no server connects to `auto`
@@ -166,7 +171,8 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
     return Obstacle(
         "D3",
         f"{name}.{alias}",
-        f"the address of {name} ({alias}) would change from {before} to {after}; other servers still connect to the old address, and the worker processes of {name} would restart",
+        f"the address of {name} ({alias}) would change from {before} to {after}; other servers still connect to the "
+        f"old address, and the worker processes of {name} would restart",
         (f"configure both addresses on the machine {name} until the change is complete", *IN_STEPS),
     )
 
@@ -177,7 +183,8 @@ def _old_addresses(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
         yield Obstacle(
             "D3",
             f"{left.role} {left.address}",
-            f"the parameters of {left.role} contain {left.address}, where {left.moved} would no longer listen; write {reference} instead, so that the address is updated when the role moves",
+            f"the parameters of {left.role} contain {left.address}, where {left.moved} would no longer listen; write "
+            f"{reference} instead, so that the address is updated when the role moves",
             (),
             forbids=False,
         )
@@ -189,17 +196,25 @@ def _stateful_moves(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obsta
             continue
         if document_pair.is_replaced_in_place(rule_input, new) or document_pair.moves_to_standby(old, new):
             continue
-        message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
+        message = (
+            f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
+        )
         if old.type in core_params.MIRRORS or "standby" in new.params:
             yield Obstacle("D4", old.name, message, IN_STEPS)
             continue
         steps: Steps = (
-            f"add a second {old.type} role with another name on {new.server}, keep {old.name} on {old.server}, and apply",
+            (
+                f"add a second {old.type} role with another name on {new.server}, keep {old.name} on "
+                f"{old.server}, and apply"
+            ),
             f"copy the data of {old.name} to the new role",
             f"then remove {old.name}, and apply",
         )
         if old.type == references.PROCESS:
-            advice = f"give {old.name} the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data"
+            advice = (
+                f"give {old.name} the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move "
+                "it with its data"
+            )
             steps = (advice, f"or {steps[0]}", *steps[1:])
         yield Obstacle("D4", old.name, message, steps)
 
@@ -226,7 +241,8 @@ def _ids(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         yield Obstacle(
             "D6",
             name,
-            f"the id of {name} would change from {before} to {'none' if after is None else after}, but an id is permanent",
+            f"the id of {name} would change from {before} to {'none' if after is None else after}, but "
+            "an id is permanent",
             (
                 f"keep `id: {before}`",
                 "or rename the role as well, and apply",
@@ -245,7 +261,8 @@ def _entities(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         yield Obstacle(
             "D7",
             name,
-            f"{name} would {where}, but {_format_list(entities)} {'is' if len(entities) == 1 else 'are'} attached to it",
+            f"{name} would {where}, but {_format_list(entities)} "
+            f"{'is' if len(entities) == 1 else 'are'} attached to it",
             (
                 "attach each entity to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                 "then apply this document",
@@ -264,7 +281,10 @@ def _inhabited_domains(rule_input: document_pair.ChangeRuleInput) -> Iterator[Ob
             f"the domain {domain} would be removed although it contains {contents}; its users could no longer log in",
             (
                 f"export a copy: tiercast domains export {domain} -o FILE",
-                f"remove its users and entities: tiercast admin remove NAME --domain {domain}, tiercast domains detach NAME --domain {domain}",
+                (
+                    f"remove its users and entities: tiercast admin remove NAME --domain {domain}, tiercast domains "
+                    f"detach NAME --domain {domain}"
+                ),
                 f"delete its keys: tiercast kv del --prefix @{domain}/",
                 "then apply this document",
             ),
@@ -278,7 +298,8 @@ def _master_domain(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
         yield Obstacle(
             "D8",
             "master_domain",
-            f"the master domain would be renamed from {old!r} to {new!r}, but its name is permanent, even with an override",
+            f"the master domain would be renamed from {old!r} to {new!r}, but its name is permanent, "
+            "even with an override",
             (f"keep `master_domain: {old}`; you can change the domain's fqdn and description",),
         )
 
@@ -289,9 +310,7 @@ def _other_site(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]
         if rule_input.renamed
         else model.changed_names(rule_input.old_places, rule_input.new_places)
     )
-    for name in sorted(
-        name for name in servers if name in rule_input.old_places and name in rule_input.new_places
-    ):
+    for name in sorted(name for name in servers if name in rule_input.old_places and name in rule_input.new_places):
         old, new = rule_input.old_places[name], rule_input.new_places[name]
         if rule_input.renamed.get(old, old) == new:
             continue
@@ -313,7 +332,8 @@ def _last_ic(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
         yield Obstacle(
             "D9",
             site,
-            f"the last site relay of {site!r} would be removed, although the site still has {_format_list(document_pair.servers_on(rule_input.new_places, now))}",
+            f"the last site relay of {site!r} would be removed, although the site still has "
+            f"{_format_list(document_pair.servers_on(rule_input.new_places, now))}",
             (f"keep a role of type ic on the site {site!r}",),
         )
 
@@ -323,7 +343,10 @@ def _may_run_twice(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
         if old.server not in rule_input.silent or document_pair.is_replaced_in_place(rule_input, new):
             continue
         if document_pair.moves_to_standby(old, new):
-            message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may still be active on {old.server}"
+            message = (
+                f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may "
+                f"still be active on {old.server}"
+            )
             yield Obstacle("D10", old.name, message, (), forbids=False)
             continue
         if old.type in core_params.MIRRORS:
@@ -334,12 +357,16 @@ def _may_run_twice(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
         else:
             steps = (
                 f"bring {old.server} back online, then follow the steps of rule D4",
-                f"or, if {old.server} and the data of {old.name} are permanently lost, override D4 and D10 with a reason",
+                (
+                    f"or, if {old.server} and the data of {old.name} are permanently lost, override D4 and "
+                    "D10 with a reason"
+                ),
             )
         yield Obstacle(
             "D10",
             old.name,
-            f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until {old.server} reconnects",
+            f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until "
+            f"{old.server} reconnects",
             steps,
             forbids=document_pair.is_stateful(rule_input, old),
         )
@@ -348,12 +375,8 @@ def _may_run_twice(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
 def _admin_lockout(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     lost = admin_access.find_lockout(rule_input)
     if lost is not None:
-        assert rule_input.entry is not None, (
-            "`admin_access.find_lockout` reports a lockout only if `entry` is set"
-        )
-        yield Obstacle(
-            "D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not rule_input.entry.local
-        )
+        assert rule_input.entry is not None, "`admin_access.find_lockout` reports a lockout only if `entry` is set"
+        yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not rule_input.entry.local)
 
 
 _CHECKS: tuple[Callable[[document_pair.ChangeRuleInput], Iterator[Obstacle]], ...] = (

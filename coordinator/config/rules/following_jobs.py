@@ -18,10 +18,7 @@ def check_placement(judged: rule_input.Scope, collector: findings.Findings) -> N
         return
     expanded = judged.expanded
     jobs = [
-        job
-        for kind in references.JOBS
-        for job in expanded.by_type.get(kind, ())
-        if job.followed is not msgspec.UNSET
+        job for kind in references.JOBS for job in expanded.by_type.get(kind, ()) if job.followed is not msgspec.UNSET
     ]
     standby_groups, covered = standby.groups(expanded), {(job.server, job.followed) for job in jobs}
     programs = [one for one in expanded.roles.values() if one.type == references.PROCESS]

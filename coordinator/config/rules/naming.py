@@ -23,12 +23,8 @@ def check_schema(judged: rule_input.Scope, collector: findings.Findings) -> None
     written = judged.document.schema
     if written == model.SCHEMA:
         has_own_job_type = references.BUILTIN_JOB in judged.catalogue
-        for path in second_schema.paths_requiring_schema_2(
-            judged.document, has_own_job_type=has_own_job_type
-        ):
-            collector.error(
-                "S01", path, f"`{path[-1]}` requires `schema: {model.SOURCE_SCHEMA}`", shape_hints.UPGRADE
-            )
+        for path in second_schema.paths_requiring_schema_2(judged.document, has_own_job_type=has_own_job_type):
+            collector.error("S01", path, f"`{path[-1]}` requires `schema: {model.SOURCE_SCHEMA}`", shape_hints.UPGRADE)
     elif written != model.SOURCE_SCHEMA:
         message = f"unknown schema {written[:80]!r}: it must be {model.SCHEMA} or {model.SOURCE_SCHEMA}"
         collector.error("S01", ("schema",), message, f"write `schema: {model.SOURCE_SCHEMA}`")
@@ -57,9 +53,7 @@ def check_names(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S03", path, f"the name {name[:40]!r}... is too long: {amount}")
     for name, domain in judged.document.domains.items():
         if not _FQDN.fullmatch(domain.fqdn):
-            collector.error(
-                "S03", ("domains", name, "fqdn"), f"{domain.fqdn[:80]!r} is not a valid domain name"
-            )
+            collector.error("S03", ("domains", name, "fqdn"), f"{domain.fqdn[:80]!r} is not a valid domain name")
 
 
 def _all_names(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
@@ -92,9 +86,7 @@ def check_structure(judged: rule_input.Scope, collector: findings.Findings) -> N
     server (rule S05).
     """
     document, unknown = judged.document, judged.doubt
-    listed = [
-        name for servers in document.structure.values() for placed in servers.values() for name in placed
-    ]
+    listed = [name for servers in document.structure.values() for placed in servers.values() for name in placed]
     servers_once = sum(map(len, document.structure.values())) == len(judged.places)
     if not unknown.misnamed and servers_once and len(set(listed)) == len(listed):
         return  # the usual case, which takes a fraction of the time of the search below
@@ -128,9 +120,7 @@ def _check_placed(
                 hint = collector.suggest(name, roles, "define the role under `roles`")
                 collector.error("S05", (*path, index), f"there is no role named {name!r}", hint)
         elif name in server_of:
-            collector.error(
-                "S05", (*path, index), f"the role {name} is already on the server {server_of[name]}"
-            )
+            collector.error("S05", (*path, index), f"the role {name} is already on the server {server_of[name]}")
         server_of.setdefault(name, path[2])
 
 
@@ -161,9 +151,7 @@ def warn_unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
             "S06", ("sites", site), f"the site {site} has no server", "list the site's servers in `structure`"
         )
     used_templates = {role.like for role in document.roles.values() if role.like is not None}
-    for template in (
-        () if used_templates - document.templates.keys() else document.templates.keys() - used_templates
-    ):
+    for template in () if used_templates - document.templates.keys() else document.templates.keys() - used_templates:
         collector.warn("S06", ("templates", template), f"no role uses the template {template}")
 
 
@@ -175,9 +163,7 @@ def check_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
             continue
         path = ("roles", name, "id")
         if not 1 <= role.id <= _ID_MAX:
-            collector.error(
-                "S13", path, f"the role id {role.id} is out of range: it must be from 1 to {_ID_MAX:,}"
-            )
+            collector.error("S13", path, f"the role id {role.id} is out of range: it must be from 1 to {_ID_MAX:,}")
         elif owner.setdefault(role.id, name) != name:
             collector.error("S13", path, f"the id {role.id} is already used by the role {owner[role.id]}")
 
@@ -186,9 +172,7 @@ def check_limits(judged: rule_input.Scope, collector: findings.Findings) -> None
     """Check that the document's sizes and counts are within the limits (rule S19)."""
     document, size = judged.document, len(judged.body)
     if size > limits.DOCUMENT_BYTES:
-        collector.error(
-            "S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})"
-        )
+        collector.error("S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})")
     elif size > limits.DOCUMENT_WARN_BYTES:
         collector.warn(
             "S19",
@@ -203,9 +187,7 @@ def check_limits(judged: rule_input.Scope, collector: findings.Findings) -> None
     )
     for section, count, limit in counts:
         if count > limit:
-            collector.error(
-                "S19", (section,), f"the document has too many {section}: {count:,} (limit {limit:,})"
-            )
+            collector.error("S19", (section,), f"the document has too many {section}: {count:,} (limit {limit:,})")
     to_check = {"roles": rule_input.definitions(judged), "servers": judged.servers}
     for section in model.Document.__struct_fields__:
         value = to_check.get(section, getattr(document, section))
@@ -225,15 +207,11 @@ def _check_item_limits(thing: object, path: findings.Path, collector: findings.F
         _check_nested_limits(msgspec.to_builtins(thing), path, len(path) + 1, collector)
 
 
-def _check_nested_limits(
-    value: object, path: findings.Path, depth: int, collector: findings.Findings
-) -> None:
+def _check_nested_limits(value: object, path: findings.Path, depth: int, collector: findings.Findings) -> None:
     if isinstance(value, str):
         if len(value) > limits.STRING_BYTES // 4 and len(value.encode()) > limits.STRING_BYTES:
             amount = f"{len(value.encode()):,} bytes (limit {limits.STRING_BYTES:,})"
-            collector.error(
-                "S19", path, f"the text is too long: {amount}", "keep large content outside the document"
-            )
+            collector.error("S19", path, f"the text is too long: {amount}", "keep large content outside the document")
         return
     if not isinstance(value, Mapping | list | tuple):
         return

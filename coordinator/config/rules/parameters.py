@@ -19,9 +19,7 @@ def check_overrides(judged: rule_input.Scope, collector: findings.Findings) -> N
     for rule, override in judged.document.overrides.items():
         path = ("overrides", rule)
         if rule not in change_rules.RULES:
-            hint = collector.suggest(
-                rule, change_rules.RULES, f"the change rules are {', '.join(change_rules.RULES)}"
-            )
+            hint = collector.suggest(rule, change_rules.RULES, f"the change rules are {', '.join(change_rules.RULES)}")
             collector.error("S00", path, f"there is no change rule named {rule!r}", hint)
         elif rule in change_rules.NOT_OVERRIDABLE:
             collector.error("S00", path, f"the rule {rule} cannot be overridden", "remove the override")
@@ -50,7 +48,10 @@ def check_types(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 "S08", ("roles", placed.name, "like"), f"there is no template named {definition.like!r}", hint
             )
         elif definition.like in templates and definition.type not in {None, templates[definition.like].type}:
-            message = f"the role has the type {definition.type}, but its template has the type {templates[definition.like].type}"
+            message = (
+                f"the role has the type {definition.type}, but its template has the type "
+                f"{templates[definition.like].type}"
+            )
             collector.error("S08", ("roles", placed.name, "type"), message, "remove `type` from the role")
 
 
@@ -146,11 +147,7 @@ def check_no_token_secrets(judged: rule_input.Scope, collector: findings.Finding
     for section in ("templates", "roles"):
         for name, definition in getattr(judged.document, section).items():
             value = definition.params.get("etcd_tokens")
-            items = (
-                [((index,), item) for index, item in enumerate(value)]
-                if isinstance(value, list)
-                else [((), value)]
-            )
+            items = [((index,), item) for index, item in enumerate(value)] if isinstance(value, list) else [((), value)]
             for below, item in items:
                 if _TOKEN_SECRET.search(str(item)):
                     collector.error(
@@ -202,12 +199,8 @@ class _ParamsCheckResult(msgspec.Struct, frozen=True, gc=False):
     ports: tuple[int, ...] = ()
 
 
-def _report_unknown_type(
-    scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings
-) -> None:
-    otherwise = (
-        f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
-    )
+def _report_unknown_type(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
+    otherwise = f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
     hint = collector.suggest(placed.type, scope.catalogue, otherwise)
     collector.warn(
         "S18",
@@ -229,18 +222,14 @@ def _check_values(values: expansion.Params, role_type: role.RoleType) -> _Params
             [
                 fault
                 if fault.path or fault.missing
-                else msgspec.structs.replace(
-                    fault, path=_guess_faulty_parameter(values, role_type, str(error))
-                )
+                else msgspec.structs.replace(fault, path=_guess_faulty_parameter(values, role_type, str(error)))
                 for fault in itertools.islice(shape.faults(values, role_type.params), limits.FINDINGS)
             ]
         )
     return _ParamsCheckResult((), role_type.doubts(parsed), role_type.ports(parsed))
 
 
-def _guess_faulty_parameter(
-    values: expansion.Params, role_type: role.RoleType, message: str
-) -> findings.Path:
+def _guess_faulty_parameter(values: expansion.Params, role_type: role.RoleType, message: str) -> findings.Path:
     """Guess which parameter caused a validation error, if the role type's error does not name one.
 
     Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If there
@@ -267,12 +256,8 @@ def _check_port_conflicts(
     for port in ports:
         if port_owners.setdefault((placed.server, port), placed.name) != placed.name:
             path = ("roles", placed.name, "params", *_port_path(placed, port))
-            message = (
-                f"the port {port} on {placed.server} is already used by {port_owners[placed.server, port]}"
-            )
-            collector.error(
-                "S15", path, message, "choose another port, or move one of the roles to another server"
-            )
+            message = f"the port {port} on {placed.server} is already used by {port_owners[placed.server, port]}"
+            collector.error("S15", path, message, "choose another port, or move one of the roles to another server")
 
 
 def _port_path(placed: expansion.PlacedRole, port: int) -> findings.Path:

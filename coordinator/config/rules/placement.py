@@ -52,7 +52,8 @@ def check_interfaces(judged: rule_input.Scope, collector: findings.Findings) -> 
             collector.error(
                 "S07",
                 ("servers", name),
-                f"the server {name} has several interfaces ({interface_names}), but does not set `control` to choose one for the server agent",
+                f"the server {name} has several interfaces ({interface_names}), but does not set `control` to choose "
+                "one for the server agent",
                 hint,
             )
         elif server.control is not None and server.control not in server.interfaces:
@@ -107,11 +108,12 @@ def check_mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 f"the coordinator {placed.name} must run on the master site",
                 hint,
             )
-    if len(coordinators) not in _MIC_COUNTS and not judged.doubt.sites.intersection(
-        allowed or judged.document.sites
-    ):
+    if len(coordinators) not in _MIC_COUNTS and not judged.doubt.sites.intersection(allowed or judged.document.sites):
         hint = (
-            "add or remove a coordinator; an even number of coordinators tolerates no more failures than the next lower odd number"
+            (
+                "add or remove a coordinator; an even number of coordinators tolerates no more failures than the next "
+                "lower odd number"
+            )
             if coordinators
             else "add a role of type mic"
         )
@@ -120,7 +122,8 @@ def check_mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
             "S09",
             "error",
             path,
-            f"the document has {wording.count(len(coordinators), 'coordinator')} (role type mic), but must have 1, 3 or 5",
+            f"the document has {wording.count(len(coordinators), 'coordinator')} (role type mic), but "
+            "must have 1, 3 or 5",
             hint,
         )
         collector.add(_missing_role_finding(judged, core_params.MIC, missing))
@@ -165,9 +168,7 @@ def _missing_role_finding(
         if site in {None, placed.site}:
             path = rule_input.source_path_of(scope, placed, "type")
             message = f"the role type {placed.type!r} is unknown, and {missing.message}"
-            return msgspec.structs.replace(
-                missing, path=path, message=message, hint=f"did you mean {kind!r}?"
-            )
+            return msgspec.structs.replace(missing, path=path, message=message, hint=f"did you mean {kind!r}?")
     return missing
 
 
@@ -179,7 +180,10 @@ def check_orders(judged: rule_input.Scope, collector: findings.Findings) -> None
             continue
         key = (placed.site, placed.type, placed.group or "", placed.order)
         if owner.setdefault(key, placed.name) != placed.name:
-            message = f"order {placed.order} is already used by {owner[key]}, another {placed.type} role on the site {placed.site}"
+            message = (
+                f"order {placed.order} is already used by {owner[key]}, another {placed.type} role on "
+                f"the site {placed.site}"
+            )
             collector.error("S12", ("roles", placed.name, "order"), message)
 
 
@@ -199,10 +203,11 @@ def check_addresses(judged: rule_input.Scope, collector: findings.Findings) -> N
         if owner.setdefault(key, where) != where:
             collector.error("S14", path, f"the address {address} is already used by {owner[key]}")
         if mixed and address.is_loopback:
-            hint = "give this server an address that the others can reach; to try Tiercast on one machine, use loopback addresses for all servers"
-            collector.error(
-                "S14", path, f"{address} is a loopback address, so the other servers cannot reach it", hint
+            hint = (
+                "give this server an address that the others can reach; to try Tiercast on one machine, use loopback "
+                "addresses for all servers"
             )
+            collector.error("S14", path, f"{address} is a loopback address, so the other servers cannot reach it", hint)
         elif address.is_unspecified or address.is_multicast:
             collector.error(
                 "S14", path, f"{address} is a wildcard or multicast address, which cannot identify a server"
@@ -217,13 +222,7 @@ def _are_addresses_plain_unique(document: model.Document) -> bool:
         for text in server.interfaces.values()
         if text != model.AUTO
     ]
-    former = [
-        text
-        for server in servers.values()
-        if server.former
-        for some in server.former.values()
-        for text in some
-    ]
+    former = [text for server in servers.values() if server.former for some in server.former.values() for text in some]
     return (
         all(map(operator.itemgetter(1), current))
         and len(set(current)) == len(current)
@@ -241,9 +240,7 @@ def _normalise_address(text: str) -> str:
     return "" if address.is_loopback or address.is_unspecified or address.is_multicast else str(address)
 
 
-def _addresses(
-    document: model.Document, collector: findings.Findings
-) -> Iterator[tuple[findings.Path, _Address]]:
+def _addresses(document: model.Document, collector: findings.Findings) -> Iterator[tuple[findings.Path, _Address]]:
     for name, server in document.servers.items():
         for alias, text in server.interfaces.items():
             path = ("servers", name, "interfaces", alias)
@@ -290,7 +287,8 @@ def check_domains(judged: rule_input.Scope, collector: findings.Findings) -> Non
                 collector.error(
                     "S16",
                     path,
-                    f"only the master site may serve the domain {domain}, because it is the master domain or a parent of the master domain",
+                    f"only the master site may serve the domain {domain}, because it is the master domain or a parent "
+                    "of the master domain",
                 )
     _check_domains_served(known, served if all_known else {""}, collector)
 
@@ -335,7 +333,8 @@ def check_requirements(judged: rule_input.Scope, collector: findings.Findings) -
                 collector.error(
                     "S17",
                     ("sites", name),
-                    f"the site {name} has no role of type {kind}, but `requirements` says that every communication site must have one",
+                    f"the site {name} has no role of type {kind}, but `requirements` says that every communication "
+                    "site must have one",
                 )
 
 

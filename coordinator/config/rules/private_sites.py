@@ -25,20 +25,19 @@ def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> No
     for placed in (*expansion.programs(scope.expanded), *scope.expanded.seconds):
         for reference in placed.references:
             target = scope.expanded.roles[references.role_of(reference)]
-            is_reachable = networks.reaches(scope.document, placed.site, target.site) or _is_public(
-                scope, target
-            )
+            is_reachable = networks.reaches(scope.document, placed.site, target.site) or _is_public(scope, target)
             if reference.startswith("address:") and not is_reachable:
                 _report_unreachable(scope, placed, target, collector)
     for standby_group in standby.groups(scope.expanded).values():
         sites = sorted({scope.places.get(instance.server, "") for instance in standby_group.instances})
-        private_sites = [
-            private[instance.server] for instance in standby_group.instances if instance.server in private
-        ]
+        private_sites = [private[instance.server] for instance in standby_group.instances if instance.server in private]
         if len(sites) > 1 and private_sites:
             placed = scope.expanded.roles[standby_group.instances[0].role]
             field, below = ("group", ()) if standby_group.is_role_group else ("params", ("standby_on",))
-            message = f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} has a private network"
+            message = (
+                f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} "
+                "has a private network"
+            )
             collector.error(
                 "S08",
                 rule_input.source_path_of(scope, placed, field, below),
@@ -49,8 +48,7 @@ def check_reachable(scope: rule_input.Scope, collector: findings.Findings) -> No
 
 def _is_public(scope: rule_input.Scope, placed: expansion.PlacedRole) -> bool:
     return (
-        placed.server is not None
-        and public_addresses.of_server(scope.document.servers.get(placed.server)) is not None
+        placed.server is not None and public_addresses.of_server(scope.document.servers.get(placed.server)) is not None
     )
 
 
@@ -62,9 +60,7 @@ def _report_unreachable(
 ) -> None:
     word = f"{{address:{target.name}}}"
     below = next((path for path, text in references.referencing_strings(placed.params) if word in text), ())
-    message = (
-        f"{word} cannot be reached from {placed.site}, because the site {target.site} has a private network"
-    )
+    message = f"{word} cannot be reached from {placed.site}, because the site {target.site} has a private network"
     path = rule_input.source_path_of(scope, placed, "params", below)
     collector.add(findings.WordFinding("S08", "error", path, message, _HINT, word=word))
 
@@ -83,7 +79,10 @@ def _check_coordinators_reachable(scope: rule_input.Scope, collector: findings.F
     for server in networks.private_servers(document).keys() & document.servers.keys():
         for interface, address in document.servers[server].interfaces.items():
             if address in addresses:
-                message = f"{address} is also the address of the coordinator {addresses[address]}, so the servers of this private site could not reach that coordinator"
+                message = (
+                    f"{address} is also the address of the coordinator {addresses[address]}, so the servers of this "
+                    "private site could not reach that coordinator"
+                )
                 collector.error(
                     "S14",
                     ("servers", server, "interfaces", interface),

@@ -78,9 +78,7 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
         name = replica_sets.name_of(expanded, role)
         if name in seen or not _has_keep(document, applications.of_role(document, role.name)):
             continue
-        replicas = (
-            one for one in expanded.by_server[role.server] if replica_sets.name_of(expanded, one) == name
-        )
+        replicas = (one for one in expanded.by_server[role.server] if replica_sets.name_of(expanded, one) == name)
         copies = replica_sets.copies_on_server(role, replicas)
         is_shared = len(copies) > 1 and all(replica_sets.shares_worker(expanded, one) for one in copies)
         if is_shared and not any(replica_sets.others_at_site(expanded, role.server, name)):
@@ -88,7 +86,8 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
             collector.warn(
                 "S19",
                 ("roles", role.name, "node"),
-                f"the copies of {replica_sets.copy_stem(role)} share a worker process, so they restart together despite `keep`",
+                f"the copies of {replica_sets.copy_stem(role)} share a worker process, so they restart "
+                "together despite `keep`",
                 "remove `node`, so that each copy has its own worker process",
             )
 
@@ -98,11 +97,7 @@ def _has_keep(document: model.Document, application: str) -> bool:
         rollout_settings.of_application(document, application),
         document.applications.get(application),
     )
-    is_written = (
-        section != model.Rollout()
-        or document.rollout is not None
-        or bool(own and (own.rollout or own.window))
-    )
+    is_written = section != model.Rollout() or document.rollout is not None or bool(own and (own.rollout or own.window))
     return section.keep > 0 and (is_written or maintenance_windows.has_site_windows(document))
 
 
@@ -120,7 +115,8 @@ def missing_keep_warning(document: model.Document, *, is_flat: bool) -> findings
         "warning",
         ("rollout", "auto_revert"),
         "without `keep`, replicas restart together, except in release 0.5.0 and the compatibility modes 0.5 and 0.6",
-        "add a line to `rollout`, beside `auto_revert: true`: `keep: 1` to restart replicas in turn, or `keep: 0` to restart them together",
+        "add a line to `rollout`, beside `auto_revert: true`: `keep: 1` to restart replicas in turn, or `keep: 0` to "
+        "restart them together",
     )
 
 

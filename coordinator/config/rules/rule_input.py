@@ -60,9 +60,7 @@ def narrow_to_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
     server count as one more server.
     """
     before = expansion.expand(earlier).roles
-    changed = {
-        scope.roles[name].server for name in model.replaced_names(before, scope.roles) if name in scope.roles
-    }
+    changed = {scope.roles[name].server for name in model.replaced_names(before, scope.roles) if name in scope.roles}
     servers = model.replaced_names(earlier.servers, scope.servers)
     changed |= servers
     return msgspec.structs.replace(
@@ -87,9 +85,7 @@ def count_of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) 
     return sum(placed.site == site for placed in scope.expanded.by_type.get(kind, ()))
 
 
-def source_path_of(
-    scope: Scope, placed: expansion.PlacedRole, field: str, below: findings.Path = ()
-) -> findings.Path:
+def source_path_of(scope: Scope, placed: expansion.PlacedRole, field: str, below: findings.Path = ()) -> findings.Path:
     """Return the path at which a role's value is written: in the role if the role sets the value, and otherwise
     in the role's template.
     """

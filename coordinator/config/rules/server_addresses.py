@@ -30,15 +30,14 @@ def check_public(scope: rule_input.Scope, collector: findings.Findings) -> None:
             )
     owners: dict[tuple[str, int | None], names.RoleName] = {}
     for placed in scope.expanded.by_type.get(core_params.MIC, ()):
-        if placed.server is not None and public_addresses.of_server(
-            scope.document.servers.get(placed.server)
-        ):
+        if placed.server is not None and public_addresses.of_server(scope.document.servers.get(placed.server)):
             host, port = endpoint = expansion.endpoint(scope.document, placed, None)
             if owners.setdefault(endpoint, placed.name) != placed.name:
                 collector.error(
                     "S14",
                     ("servers", placed.server, "labels", public_addresses.LABEL),
-                    f"the coordinators {owners[endpoint]} and {placed.name} both have the public address {host} with port {port}",
+                    f"the coordinators {owners[endpoint]} and {placed.name} both have the public "
+                    f"address {host} with port {port}",
                     "forward a separate outside port to each coordinator, and write it as HOST:PORT",
                 )
 

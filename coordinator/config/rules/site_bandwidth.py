@@ -16,9 +16,7 @@ def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
         if (uplink := site.labels.get(bandwidth.UPLINK_LABEL)) is not None:
             path = ("sites", name, "labels", bandwidth.UPLINK_LABEL)
             if site.type == "communication":
-                hint = (
-                    "move `uplink` to the master site, or limit the transfers to this site with `bandwidth`"
-                )
+                hint = "move `uplink` to the master site, or limit the transfers to this site with `bandwidth`"
                 collector.error("S19", path, "only the master site can have an `uplink`", hint)
             else:
                 _check(collector, path, "uplink", uplink)

@@ -12,9 +12,7 @@ def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """
     sites = scope.document.sites
     texts = {
-        name: site.labels[site_heartbeat.LABEL]
-        for name, site in sites.items()
-        if site_heartbeat.LABEL in site.labels
+        name: site.labels[site_heartbeat.LABEL] for name, site in sites.items() if site_heartbeat.LABEL in site.labels
     }
     standbys = site_heartbeat.sites_with_standbys(scope.expanded) if texts else {}
     shortest_s, longest_s = limits.HEARTBEAT_S, site_heartbeat.LONGEST_S

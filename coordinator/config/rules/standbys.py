@@ -36,9 +36,7 @@ def check_standby_servers(judged: rule_input.Scope, collector: findings.Findings
         _check_port_conflicts(judged, placed, collector)
 
 
-def _check_port_conflicts(
-    scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings
-) -> None:
+def _check_port_conflicts(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
     """Check that no other role uses a standby's port on the server that `standby_on` names (rule S15)."""
     port = references.port(placed.type, placed.params)
     assert placed.server is not None
@@ -56,12 +54,12 @@ def warn_unstated_data_need(judged: rule_input.Scope, collector: findings.Findin
         return
     for placed in rule_input.enabled_roles(judged):
         params = placed.params
-        if placed.lease and not (
-            params.get("synced") or params.get("position") or standby.declares_data(params)
-        ):
+        if placed.lease and not (params.get("synced") or params.get("position") or standby.declares_data(params)):
             collector.warn(
                 "S18",
                 rule_input.source_path_of(judged, placed, "params", ("standby",)),
-                "without `stateful`, a standby that has no data takes over, except in release 0.5.0 and the compatibility mode 0.5",
-                'add a line to `params`: `stateful: true` if the standby needs the data, or `synced: ["true"]` if the program keeps no data',
+                "without `stateful`, a standby that has no data takes over, except in release 0.5.0 and the "
+                "compatibility mode 0.5",
+                'add a line to `params`: `stateful: true` if the standby needs the data, or `synced: ["true"]` if the '
+                "program keeps no data",
             )

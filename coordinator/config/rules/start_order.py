@@ -79,9 +79,7 @@ def _find_cycle(waiting: Mapping[names.RoleName, Sequence[str | None]]) -> Seque
     """Find a cycle in the `start_after` dependencies. Return its roles in an order in which each waits for the
     next, or an empty sequence if there is no cycle.
     """
-    known = {
-        name: [one for one in before if one in waiting and one != name] for name, before in waiting.items()
-    }
+    known = {name: [one for one in before if one in waiting and one != name] for name, before in waiting.items()}
     try:
         graphlib.TopologicalSorter(known).prepare()
     except graphlib.CycleError as error:

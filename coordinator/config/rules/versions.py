@@ -42,9 +42,7 @@ class FeatureUse(msgspec.Struct, frozen=True):
     role: expansion.PlacedRole | None = None
 
 
-def newer_feature_uses(
-    expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int
-) -> Iterator[FeatureUse]:
+def newer_feature_uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[FeatureUse]:
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.keys_newer_than_protocol(expanded.document, protocol):
         yield FeatureUse(
@@ -63,21 +61,15 @@ def newer_feature_uses(
             yield FeatureUse(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
     owners = {references.JOB: "", references.builtin_job_type_name(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
-        listed = dict(
-            features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol)
-        )
+        listed = dict(features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol))
         role_type = catalogue.get(placed.type)
         for path in () if role_type is None else role_type.newer(placed.params, protocol):
             listed.setdefault(path, *features.parameters(protocol + 1, placed.type, path))
         for path, feature in listed.items():
             what = "the value of the parameter" if feature.matching else "the parameter"
-            yield FeatureUse(
-                f"{placed.type}.{path}", f"{what} {path} of roles of type {placed.type}", feature, placed
-            )
+            yield FeatureUse(f"{placed.type}.{path}", f"{what} {path} of roles of type {placed.type}", feature, placed)
         for reference in placed.references if protocol < features.REFERENCES.since else ():
-            yield FeatureUse(
-                f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed
-            )
+            yield FeatureUse(f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed)
 
 
 def outdated_components(
@@ -88,11 +80,7 @@ def outdated_components(
     """
     for server, installed in older.items():
         yield server, installed.agent, None
-        planned = (
-            {node.name: node for node in topology.nodes(expanded, server)}
-            if server in expanded.by_server
-            else {}
-        )
+        planned = {node.name: node for node in topology.nodes(expanded, server)} if server in expanded.by_server else {}
         for name in {**planned, **installed.workers}:
             yield (
                 server,
@@ -126,16 +114,8 @@ class Users(msgspec.Struct, frozen=True):
         if node is None:
             return features.AffectedComponents.AGENT in readers and server in self.servers
         return any(
-            (
-                features.AffectedComponents.WORKER in readers
-                and one.name in self.roles
-                and server in self.servers
-            )
-            or (
-                features.AffectedComponents.RELAY in readers
-                and one.type == core_params.IC
-                and one.site in self.sites
-            )
+            (features.AffectedComponents.WORKER in readers and one.name in self.roles and server in self.servers)
+            or (features.AffectedComponents.RELAY in readers and one.type == core_params.IC and one.site in self.sites)
             or (features.AffectedComponents.COORDINATOR in readers and one.type == core_params.MIC)
             for one in node.roles
         )
@@ -181,9 +161,7 @@ def _too_old_servers_by_feature(
             if servers := {
                 server
                 for server, node in readers
-                if users.needs_support_from(
-                    needed if _is_restarted(node, restarting) else with_worker, server, node
-                )
+                if users.needs_support_from(needed if _is_restarted(node, restarting) else with_worker, server, node)
             }:
                 result.setdefault((subject, description), set()).update(servers)
     return result
@@ -209,7 +187,9 @@ def obstacles(
         new = servers - before.get((subject, description), set())
         blocking = {server for server in new if older[server].connected or subject in _NEEDED_OFFLINE}
         if blocking:
-            message = f"{description} cannot be read by the older version of Tiercast on {format_servers(blocking, older)}"
+            message = (
+                f"{description} cannot be read by the older version of Tiercast on {format_servers(blocking, older)}"
+            )
             steps = (upgrade_advice(blocking, older), f"or remove {subject} from the document")
             yield change_rules.Obstacle("D13", subject, message, steps)
         if others := servers - blocking:
@@ -234,5 +214,7 @@ def _describe_server(server: names.ServerName, installed: InstalledVersions) -> 
 def upgrade_advice(servers: Iterable[names.ServerName], older: Older) -> str:
     """Return the advice for servers that are too old for a feature."""
     if all(older[server].agent >= max(features.RELEASES) for server in servers):
-        return "run `tiercast upgrade refresh`, which restarts the programs of these servers in their windows, then apply"
+        return (
+            "run `tiercast upgrade refresh`, which restarts the programs of these servers in their windows, then apply"
+        )
     return "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions"

@@ -130,14 +130,10 @@ class ArtifactCache:
             try:
                 await self.perform(worker.Task("verify", digest))
             except errors.DamagedError as error:
-                _LOG.warning(
-                    "a stored artifact is damaged and will be repaired", artifact=name, reason=error.message
-                )
+                _LOG.warning("a stored artifact is damaged and will be repaired", artifact=name, reason=error.message)
             else:
                 return
-        bases = retention.patch_base_candidates(
-            await anyio.to_thread.run_sync(self.store.list_artifacts), digest, name
-        )
+        bases = retention.patch_base_candidates(await anyio.to_thread.run_sync(self.store.list_artifacts), digest, name)
         job.download = download.Download(
             self.store,
             self.uplink,
@@ -190,9 +186,7 @@ class ArtifactCache:
         Freeing space matters more in that case.
         """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
-        return {
-            artifact.digest for artifact in stored if retention.unversioned_name(artifact.name) in families
-        }
+        return {artifact.digest for artifact in stored if retention.unversioned_name(artifact.name) in families}
 
     def _pack_lifetime_s(self) -> float:
         if self.store.read_only and not self._jobs:

@@ -82,9 +82,7 @@ async def receive(stream: streams.Stream) -> messages.Response:
 class Download:
     """The download of one artifact, from the first connection until the artifact is stored."""
 
-    def __init__(
-        self, artifacts: store.Store, uplink: DownloadEnv, work: Work, want: messages.ArtifactRequest
-    ) -> None:
+    def __init__(self, artifacts: store.Store, uplink: DownloadEnv, work: Work, want: messages.ArtifactRequest) -> None:
         self.machine = transfer.Download(want, uplink.clock.monotonic())
         self._store = artifacts
         self._uplink = uplink
@@ -200,9 +198,7 @@ class Download:
         self._close()
         want, path = self._want, self._store.partial(offer.pack_id)
         try:
-            await self._work(
-                self._store, worker.Task("import", want.digest, pack_id=offer.pack_id, name=want.name)
-            )
+            await self._work(self._store, worker.Task("import", want.digest, pack_id=offer.pack_id, name=want.name))
         except (pack.DamagedPackError, pack.DamagedBaseError):
             path.unlink(missing_ok=True)
             raise

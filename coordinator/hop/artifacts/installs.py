@@ -50,8 +50,8 @@ class Service:
         pace: Callable[[int], Awaitable[None]] | None = None,
         lines: Callable[[], site_lines.SiteBudgets] | None = None,
     ) -> None:
-        """Create the service. `ask` relays a request to the coordinator. At a coordinator, `pace` waits until the uplink
-        may carry a number of bytes, and `lines` returns the budgets of the sites.
+        """Create the service. `ask` relays a request to the coordinator. At a coordinator, `pace` waits until the
+        uplink may carry a number of bytes, and `lines` returns the budgets of the sites.
         """
         self._pace, self._lines = pace, lines
         self._cache, self._ask, self._is_relay = artifacts, ask, is_relay
@@ -110,9 +110,7 @@ class Service:
         while block := await anyio.to_thread.run_sync(next, blocks, b""):
             await self._send_paced(connected, permit, _frame(DATA, block))
 
-    async def _send_paced(
-        self, connected: socket.socket, permit: messages.InstallPermit, frame: bytes
-    ) -> None:
+    async def _send_paced(self, connected: socket.socket, permit: messages.InstallPermit, frame: bytes) -> None:
         limit = None if self._lines is None else permit.bytes_per_s
         size_bytes = PIECE_BYTES if limit is None else min(PIECE_BYTES, int(limit * pacing.PIECE_S))
         for start in range(0, len(frame), size_bytes):
@@ -129,9 +127,7 @@ async def _read_request(connected: socket.socket) -> re.Match[bytes]:
     await streams.read_preface(connected, streams.INSTALL)
     line = b""
     while not line.endswith(b"\n") and len(line) < streams.INSTALL.message_bytes:
-        if not (
-            piece := await asyncio.get_running_loop().sock_recv(connected, streams.INSTALL.message_bytes)
-        ):
+        if not (piece := await asyncio.get_running_loop().sock_recv(connected, streams.INSTALL.message_bytes)):
             break
         line += piece
     if (request := _REQUEST.fullmatch(line)) is None:

@@ -40,9 +40,7 @@ async def replicate_to_peers(
     return len(done), problems
 
 
-async def _request_copy(
-    uplink: download.DownloadEnv, address: download.Address, keep: messages.StoreRequest
-) -> str:
+async def _request_copy(uplink: download.DownloadEnv, address: download.Address, keep: messages.StoreRequest) -> str:
     """Ask another coordinator server to fetch an artifact, and wait for the result. Return an empty string once
     that server has the artifact. If the server makes no progress for `STALLED_S`, for example because it is
     unreachable, return the reason.

@@ -103,9 +103,7 @@ class Service:
                     await self._serve(stream)
                 finally:
                     stream.close()
-                    await asyncio.sleep(
-                        0
-                    )  # lets the transport release the socket before the listener closes it
+                    await asyncio.sleep(0)  # lets the transport release the socket before the listener closes it
             except (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError) as error:
                 _LOG.debug("an artifact connection ended", reason=redaction.reason(error))
             finally:
@@ -131,9 +129,7 @@ class Service:
         policy, is_relay = self._policy, isinstance(hello, messages.Hello) and hello.is_relay
         is_coordinator = policy.terms(client).may_replicate or policy.serves_unassigned(client.server_id)
         if not ((is_coordinator and not is_relay) or await policy.serves_site(client, want.digest)):
-            raise errors.NotAllowedError(
-                f"the artifact {want.name} is not served to the site {client.site} here"
-            )
+            raise errors.NotAllowedError(f"the artifact {want.name} is not served to the site {client.site} here")
 
     async def _serve(self, stream: streams.Stream) -> None:
         hello, request = await _receive_request(stream), await _receive_request(stream)
@@ -151,9 +147,7 @@ class Service:
                 case _:
                     await download.send(
                         stream,
-                        messages.Refused(
-                            "the requesting server is not permitted to make this artifact request"
-                        ),
+                        messages.Refused("the requesting server is not permitted to make this artifact request"),
                     )
         except (errors.NotAllowedError, errors.NotFoundError) as error:
             await download.send(stream, messages.Refused(error.message))
@@ -239,14 +233,10 @@ class Service:
                 store.touch(artifacts.folder(want.digest))
                 return base
 
-    async def _pace(
-        self, stream: streams.Stream, client: objects.Admission, piece: pacing.PendingChunk
-    ) -> None:
+    async def _pace(self, stream: streams.Stream, client: objects.Admission, piece: pacing.PendingChunk) -> None:
         """Wait until the limits of the client's site and of the uplink allow a piece to be sent."""
         terms, keep_alive = self._policy.terms(client), functools.partial(download.send, stream, _QUEUED)
-        await self.lines().wait(
-            client.site, site_lines.Direction.TO_SITE, piece, terms.bytes_per_s, keep_alive
-        )
+        await self.lines().wait(client.site, site_lines.Direction.TO_SITE, piece, terms.bytes_per_s, keep_alive)
         if terms.uses_uplink:
             await self.pace_uplink(piece.size_bytes)
 

@@ -107,13 +107,9 @@ class Follower:
         route, clock = self._route, self._env.clock
         if route is None or not self._copy.loaded.is_set():
             return False
-        update = msgspec.structs.replace(
-            messages.UPDATE.decode(whole_update), age_s=max(0.0, clock.wall() - created)
-        )
+        update = msgspec.structs.replace(messages.UPDATE.decode(whole_update), age_s=max(0.0, clock.wall() - created))
         keyring = signing.Keyring(self._cluster, route.trust())
-        new = receiver.Receiver(None).apply_update(
-            update, keyring, route.admission.content.site, clock.monotonic()
-        )
+        new = receiver.Receiver(None).apply_update(update, keyring, route.admission.content.site, clock.monotonic())
         if new is not None and new.head.position > self._receiver.position:
             self._receiver = receiver.Receiver(new)
             self._scope.cancel()  # a parent must learn what the copy now has
@@ -238,11 +234,7 @@ class Follower:
         fallback connection. Call this method once per connection, because it counts the connections.
         """
         self._fallbacks = self._fallbacks + 1 if is_fallback else 0
-        return (
-            backoff.delay_s(self._fallbacks - 1, RETURN_FIRST_S, RECONSIDER_S)
-            if is_fallback
-            else RECONSIDER_S
-        )
+        return backoff.delay_s(self._fallbacks - 1, RETURN_FIRST_S, RECONSIDER_S) if is_fallback else RECONSIDER_S
 
     @property
     def _is_stale(self) -> bool:
@@ -250,9 +242,7 @@ class Follower:
         return current is None or current.age_s(self._env.clock.monotonic()) > RECONSIDER_S
 
 
-def _is_still_chosen(
-    address: Address, before: parent_search.StreamSources, now: parent_search.StreamSources
-) -> bool:
+def _is_still_chosen(address: Address, before: parent_search.StreamSources, now: parent_search.StreamSources) -> bool:
     """Return whether a connection to `address`, which was chosen from the parents `before`, should stay open."""
     return now == before or now.preferred[:1] == (address,)
 
@@ -266,14 +256,10 @@ async def _next_ack_request(
     falls silent or is no longer the chosen one. If the connection fails first, raise the error that ended it.
     """
     if line.patience_s <= 0 and questions.empty():
-        raise errors.UnreachableError(
-            "the connection for published keys was lost: the parent has stopped responding"
-        )
+        raise errors.UnreachableError("the connection for published keys was lost: the parent has stopped responding")
     scope, question = anyio.CancelScope(), None
     with (
-        ticks.poll_in_background(
-            lambda: line.patience_s <= 0 or not is_chosen(), PARENT_CHECK_S, scope.cancel
-        ),
+        ticks.poll_in_background(lambda: line.patience_s <= 0 or not is_chosen(), PARENT_CHECK_S, scope.cancel),
         scope,
     ):
         question = await questions.get()

@@ -107,11 +107,7 @@ class Service:
         frames: dict[messages.Position, tuple[bytes, bytes]] = {}
         for child in tuple(children.values()):
             start = child.sender.position
-            if (
-                child.window.awaits_ack
-                or start not in cached_updates
-                or not child.sender.record_cached_update(current)
-            ):
+            if child.window.awaits_ack or start not in cached_updates or not child.sender.record_cached_update(current):
                 self._send(child, current, now, must_ack=False)
                 continue
             if start not in frames:  # most children need the same update, so it is encoded only once
@@ -143,11 +139,7 @@ class Service:
         """
         current = self._source.current(site)
         for child in tuple(self._children.get(site, {}).values()):
-            if (
-                child.is_relay
-                or current is None
-                or self.stored.get(child.member.name, (0, 0)) != current.stored
-            ):
+            if child.is_relay or current is None or self.stored.get(child.member.name, (0, 0)) != current.stored:
                 child.is_ack_requested = True
                 self._send_next(child)
 
@@ -181,9 +173,7 @@ class Service:
             with contextlib.ExitStack() as on_failure:
                 async with asyncio.timeout_at(until):
                     await streams.read_preface(connected, streams.KEYS)
-                    await tls_transport.start(
-                        connected.dup(), self._own.server_context, line, server_side=True
-                    )
+                    await tls_transport.start(connected.dup(), self._own.server_context, line, server_side=True)
                 on_failure.callback(line.transport.abort)
                 peer = self._own.peer(line.transport)
                 async with asyncio.timeout(HELLO_S):
@@ -226,15 +216,11 @@ class Service:
         self._reauthorize_children()
         now, children = self._clock.monotonic(), self._all_children()
         for child in children:
-            if (child.window.awaits_ack and now > child.due) or not self._source.accepts(
-                child.member, child.is_relay
-            ):
+            if (child.window.awaits_ack and now > child.due) or not self._source.accepts(child.member, child.is_relay):
                 child.line.transport.abort()
             elif now > child.due:
                 self._send_next(child, must_ack=True)
-        self._timer = (
-            asyncio.get_running_loop().call_later(ticks.delay_s(TICK_S), self._tick) if children else None
-        )
+        self._timer = asyncio.get_running_loop().call_later(ticks.delay_s(TICK_S), self._tick) if children else None
 
     def _reauthorize_children(self) -> None:
         """Authorize all children again if the trust bundle or a membership record has changed."""

@@ -47,9 +47,7 @@ class Catalogue:
         yet.
         """
         if self.attached is None:
-            raise errors.NoCoordinatorError(
-                "the coordinator has not opened its artifact storage yet", hint="try again"
-            )
+            raise errors.NoCoordinatorError("the coordinator has not opened its artifact storage yet", hint="try again")
         return self.attached
 
     @property

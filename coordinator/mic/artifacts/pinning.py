@@ -18,9 +18,7 @@ def _active_references(ctx: context.RequestContext) -> set[artifact_references.R
     return set(artifact_references.first_users(ctx.state.document))
 
 
-async def resolve(
-    ctx: context.RequestContext, document: document_source.Prepared
-) -> document_source.Prepared:
+async def resolve(ctx: context.RequestContext, document: document_source.Prepared) -> document_source.Prepared:
     """Return the document with a digest added to each reference to a known artifact. References to unknown
     artifacts are left for `require_artifacts_stored` to report.
     """

@@ -15,9 +15,7 @@ UPLOAD = "build a release with `make dist`, and upload it with `tiercast upgrade
 
 def find(ctx: context.RequestContext, version: str) -> Reference | None:
     record = catalogue.from_context(ctx).records.get(f"{release.FAMILY}/{version}")
-    return (
-        Reference(record.name, record.digest) if record and record.is_release and not record.removed else None
-    )
+    return Reference(record.name, record.digest) if record and record.is_release and not record.removed else None
 
 
 async def ensure_current_release(ctx: context.RequestContext, caller: context.Caller) -> Reference | None:
@@ -25,14 +23,9 @@ async def ensure_current_release(ctx: context.RequestContext, caller: context.Ca
     was installed. Return None if there is no such release either.
     """
     folder = release.running_folder()
-    if (
-        folder is not None
-        and f"{release.FAMILY}/{program.VERSION}" not in catalogue.from_context(ctx).records
-    ):
+    if folder is not None and f"{release.FAMILY}/{program.VERSION}" not in catalogue.from_context(ctx).records:
         source, description = await anyio.to_thread.run_sync(release.load_from_folder, folder)
-        request = artifacts.Put(
-            name=description.name, digest=manifest.digest(manifest.encode(source.entries))
-        )
+        request = artifacts.Put(name=description.name, digest=manifest.digest(manifest.encode(source.entries)))
         while (await uploads.register_artifact_name(ctx, caller, request)).state not in {
             artifacts.STORED,
             artifacts.MISSING,
@@ -60,9 +53,7 @@ async def get_install_release(
     return upgrades.Release(release_labels.version(reference), reference.name, reference.digest)
 
 
-async def read_release_index(
-    ctx: context.RequestContext, reference: Reference
-) -> tuple[bytes, release.Description]:
+async def read_release_index(ctx: context.RequestContext, reference: Reference) -> tuple[bytes, release.Description]:
     """Return the index of a stored release. Raises `NotFoundError` if this coordinator lacks the release, and
     `UsageError` if the artifact is not a release.
     """
@@ -76,7 +67,5 @@ async def read_release_index(
         release.read_index, store.files(reference.digest) / release.INDEX
     )
     if description.name != reference.name:
-        raise errors.UsageError(
-            f"the artifact {reference.name} contains version {description.version}", hint=UPLOAD
-        )
+        raise errors.UsageError(f"the artifact {reference.name} contains version {description.version}", hint=UPLOAD)
     return data, description

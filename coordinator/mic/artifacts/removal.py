@@ -54,12 +54,8 @@ async def _needed_by(ctx: context.RequestContext, revision: int, subject: str) -
         for role, used in by_role.items():
             for reference in used:
                 roles[reference].append(role)
-    reasons = {
-        one: f"{subject} uses it for {wording.listing(sorted(users), 3)}" for one, users in roles.items()
-    }
-    if release_labels.may_be_in(await ctx.body(revision) or b"") and (
-        document := await ctx.document(revision)
-    ):
+    reasons = {one: f"{subject} uses it for {wording.listing(sorted(users), 3)}" for one, users in roles.items()}
+    if release_labels.may_be_in(await ctx.body(revision) or b"") and (document := await ctx.document(revision)):
         for reference in release_labels.of_document(document).references:
             reasons[reference] = f"{subject} needs it for `tiercast upgrade` or its rollback"
     return reasons
@@ -85,10 +81,7 @@ async def unused_artifacts(ctx: context.RequestContext) -> tuple[str, ...]:
     mentioned: set[bytes] = set()
     for revision in tuple(ctx.state.records):
         mentioned.update(await anyio.to_thread.run_sync(_PIN.findall, await ctx.body(revision) or b""))
-    stored = [
-        (Reference(one.name, one.digest), one.is_release)
-        for one in catalogue.from_context(ctx).stored_records
-    ]
+    stored = [(Reference(one.name, one.digest), one.is_release) for one in catalogue.from_context(ctx).stored_records]
     newest_release = [reference for reference, is_release in stored if is_release][-1:]
     needed = {*await unremovable_artifacts(ctx), *newest_release, releases.find(ctx, program.VERSION)}
     return tuple(one.name for one, _ in stored if one not in needed and one.digest.encode() not in mentioned)

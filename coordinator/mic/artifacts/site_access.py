@@ -77,11 +77,7 @@ def is_active(ctx: context.RequestContext, site: names.SiteName, digest: str) ->
     if (release := release_labels.current(ctx.state.document)) is not None and release.digest == digest:
         return True
     servers = topology.servers_of(ctx.state.document, site)
-    used = (
-        one
-        for server in servers
-        for one in artifact_references.on_server(ctx.state.expanded, server).values()
-    )
+    used = (one for server in servers for one in artifact_references.on_server(ctx.state.expanded, server).values())
     return any(reference.digest == digest for references in used for reference in references)
 
 

@@ -20,9 +20,7 @@ from coordinator.mic.request import context, permissions
 from coordinator.support import wording
 
 ANSWER_S = 5.0  # a request then reports the state, and the client repeats it
-PACK_BYTES = (
-    limits.ARTIFACT_BYTES + 2 * limits.ARTIFACT_MANIFEST_BYTES
-)  # incompressible content grows slightly
+PACK_BYTES = limits.ARTIFACT_BYTES + 2 * limits.ARTIFACT_MANIFEST_BYTES  # incompressible content grows slightly
 
 
 class _Import:
@@ -55,7 +53,8 @@ async def upload(
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
         raise errors.UsageError(
-            f"the uploaded chunk of {len(request.data)} bytes at offset {request.offset} lies outside the declared size of the upload ({request.size} bytes)"
+            f"the uploaded chunk of {len(request.data)} bytes at offset {request.offset} lies outside the declared "
+            f"size of the upload ({request.size} bytes)"
         )
     store.checked_digest(request.pack)
     ctx.require_writable()
@@ -81,18 +80,15 @@ def append(artifact_store: store.Store, pack_id: str, offset: int, size_bytes: i
         return file.tell()
 
 
-async def put(
-    ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
-) -> artifacts.Stored:
+async def put(ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put) -> artifacts.Stored:
     """Store uploaded content under its name. Raises `NotAllowedError` if the name is reserved for releases and the
     caller may not upgrade Tiercast, and the errors of `register_artifact_name`.
     """
     is_reserved = release.FAMILY in {retention.unversioned_name(request.name), request.name.partition("/")[0]}
-    if is_reserved and not permissions.allows(
-        caller.person, routes.BY_VERB[base.Verb.UPGRADE], ctx.master_domain
-    ):
+    if is_reserved and not permissions.allows(caller.person, routes.BY_VERB[base.Verb.UPGRADE], ctx.master_domain):
         raise errors.NotAllowedError(
-            f"the name {request.name[:140]} is reserved for releases of Tiercast, and storing one requires the right to upgrade",
+            f"the name {request.name[:140]} is reserved for releases of Tiercast, and storing one "
+            "requires the right to upgrade",
             hint="choose another name, or use an administrator's token that has no scopes or the scope cfg",
         )
     return await register_artifact_name(ctx, caller, request)
@@ -108,9 +104,7 @@ async def register_artifact_name(
     """
     _check(ctx, request)
     known, imports = catalogue.from_context(ctx), ctx.component(Uploads).admissions
-    for digest, earlier in tuple(
-        imports.items()
-    ):  # nobody has requested the result, which may be outdated by now
+    for digest, earlier in tuple(imports.items()):  # nobody has requested the result, which may be outdated by now
         if earlier.ended_at is not None and ctx.clock.monotonic() - earlier.ended_at > 2 * ANSWER_S:
             del imports[digest]
     current_import = imports.get(request.digest)
@@ -153,9 +147,7 @@ def _is_release(artifact_store: store.Store, request: artifacts.Put) -> bool:
 
 def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
     if not artifact_references.is_name(request.name):
-        raise errors.UsageError(
-            f"invalid artifact name {request.name[:80]!r}", hint=artifact_references.NAME_FORM
-        )
+        raise errors.UsageError(f"invalid artifact name {request.name[:80]!r}", hint=artifact_references.NAME_FORM)
     store.checked_digest(request.digest)
     ctx.require_writable()
     known = catalogue.from_context(ctx)
@@ -186,9 +178,7 @@ async def _verify_and_replicate(
         current_import.ended_at = ctx.clock.monotonic()
 
 
-async def _store(
-    artifact_cache: artifact_cache.ArtifactCache, request: artifacts.Put
-) -> content.Summary | None:
+async def _store(artifact_cache: artifact_cache.ArtifactCache, request: artifacts.Put) -> content.Summary | None:
     """Verify an artifact's content on this server, importing the uploaded pack first if the request has one. Return
     a summary of the content, or None if the client must upload the content first.
     """
@@ -197,11 +187,7 @@ async def _store(
     if not request.pack:
         await artifact_cache.import_installed_release(request.name)
         try:
-            return (
-                await artifact_cache.perform(worker.Task("verify", request.digest))
-                if folder.exists()
-                else None
-            )
+            return await artifact_cache.perform(worker.Task("verify", request.digest)) if folder.exists() else None
         except errors.DamagedError:
             return None
     path = artifact_cache.store.partial(request.pack)
@@ -211,9 +197,7 @@ async def _store(
         task = worker.Task("import", request.digest, pack_id=request.pack, name=request.name)
         return await artifact_cache.perform(task)
     except errors.DamagedError as error:
-        raise errors.UsageError(
-            f"the upload is invalid: {error.message}", hint="upload the artifact again"
-        ) from error
+        raise errors.UsageError(f"the upload is invalid: {error.message}", hint="upload the artifact again") from error
     finally:
         path.unlink(missing_ok=True)
 

@@ -33,13 +33,9 @@ def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admi
         period = record.policy.window
         if period and record.policy.from_document:
             period = maintenance_windows.of_site(ctx.state.document, site)
-        return admission.Rank(
-            cache.stages[site], _earliest_restart(ctx, site, objects.RestartConditions(period), now)
-        )
+        return admission.Rank(cache.stages[site], _earliest_restart(ctx, site, objects.RestartConditions(period), now))
     owed = filter(None, (pending.restart_of(ctx, server) for server in cache.servers.get(site, ())))
-    return admission.Rank(
-        0, min((_earliest_restart(ctx, site, one.conditions, now) for one in owed), default=0.0)
-    )
+    return admission.Rank(0, min((_earliest_restart(ctx, site, one.conditions, now) for one in owed), default=0.0))
 
 
 async def is_urgent(ctx: context.RequestContext, site: names.SiteName, digest: str) -> bool:

@@ -62,9 +62,7 @@ async def references_by_server(ctx: context.RequestContext, revision: int) -> La
     if record.digest not in layouts.by_digest:
         body = await ctx.body(revision) or b""
         has_any = artifact_references.may_be_in(body)
-        result = (
-            await anyio.to_thread.run_sync(_layout, await ctx.decode_document(body)) if has_any else ({}, {})
-        )
+        result = await anyio.to_thread.run_sync(_layout, await ctx.decode_document(body)) if has_any else ({}, {})
         for digest in layouts.by_digest.keys() - {one.digest for one in ctx.state.records.values()}:
             del layouts.by_digest[digest], layouts.owners[digest]
         layouts.by_digest[record.digest], layouts.owners[record.digest] = result
@@ -74,9 +72,7 @@ async def references_by_server(ctx: context.RequestContext, revision: int) -> La
 def _layout(document: model.Document) -> tuple[Layout, Mapping[names.RoleName, str]]:
     expanded = expansion.expand(document)
     by_server = {
-        server: roles
-        for server in expanded.by_server
-        if (roles := artifact_references.on_server(expanded, server))
+        server: roles for server in expanded.by_server if (roles := artifact_references.on_server(expanded, server))
     }
     listed = (role for roles in by_server.values() for role in roles) if document.applications else ()
     return by_server, {role: applications.of_role(document, role) for role in listed}
@@ -92,9 +88,7 @@ async def role_usages(ctx: context.RequestContext, sites: Container[str] | None 
         list[RoleUsage](),
     )
     for entry, facts in [
-        (entry, view.facts[server])
-        for server, entry in view.targets.items()
-        if sites is None or entry.site in sites
+        (entry, view.facts[server]) for server, entry in view.targets.items() if sites is None or entry.site in sites
     ]:
         if facts.ack is None or not facts.ack.applications:
             result += await _of_server(ctx, entry, facts, active)
@@ -102,12 +96,9 @@ async def role_usages(ctx: context.RequestContext, sites: Container[str] | None 
         for part in facts.ack.applications:
             wanted = part.applications or (applications.DEFAULT,)
             ack, before = (
-                one and by_application.ack_for_applications(one, wanted)
-                for one in (facts.ack, facts.before_stop)
+                one and by_application.ack_for_applications(one, wanted) for one in (facts.ack, facts.before_stop)
             )
-            found = await _of_server(
-                ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active
-            )
+            found = await _of_server(ctx, entry, dataclasses.replace(facts, ack=ack, before_stop=before), active)
             result += (use for use in found if _describes_application(part, facts.ack, use.application))
     return result
 
@@ -234,9 +225,7 @@ def versions(roles: Iterable[RoleUsage]) -> artifacts.Versions:
             counts[reference.name][
                 use.state if reference not in use.wanted or use.state in _OWN else artifacts.RUNNING
             ] += 1
-    return {
-        name: dict(counts[name]) for name in sorted(counts, key=lambda name: (-counts[name].total(), name))
-    }
+    return {name: dict(counts[name]) for name in sorted(counts, key=lambda name: (-counts[name].total(), name))}
 
 
 _OWN = frozenset({artifacts.OFFLINE, artifacts.FAILED})
@@ -245,18 +234,12 @@ is reported only for the artifact that is being replaced, and the role's remaini
 """
 
 
-def download_progress_by_site(
-    ctx: context.RequestContext, servers: Iterable[names.ServerId]
-) -> dict[str, str]:
+def download_progress_by_site(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
     """Return the progress of artifact downloads at each site, as one of the site's servers reports it. One server
     is enough, because all servers of a site wait for the same relay.
     """
     view = ctx.convergence
     downloading = (
-        server
-        for server in servers
-        if server in view.targets and server_facts.is_downloading(view.facts[server])
+        server for server in servers if server in view.targets and server_facts.is_downloading(view.facts[server])
     )
-    return {
-        view.targets[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)
-    }
+    return {view.targets[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)}

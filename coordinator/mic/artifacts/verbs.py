@@ -40,9 +40,7 @@ async def status(
         if reference in use.runs:
             running[use.site].append(use)
     pending = [_pending(use) for use in uses if reference in use.wanted and reference not in use.runs]
-    counted: set[tuple[str, str]] = {
-        (use.server, use.role) for use in uses if reference in (*use.wanted, *use.runs)
-    }
+    counted: set[tuple[str, str]] = {(use.server, use.role) for use in uses if reference in (*use.wanted, *use.runs)}
     waiting: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     details: dict[str, str] = {}
     for site, state, detail in sorted([*pending, *await _prepared_download_states(ctx, reference, counted)]):
@@ -57,9 +55,7 @@ async def status(
         )
         for site in sorted({*running, *waiting})
     )
-    return artifacts.ArtifactStatus(
-        catalogue.from_context(ctx).view(record, sum(map(len, running.values()))), sites
-    )
+    return artifacts.ArtifactStatus(catalogue.from_context(ctx).view(record, sum(map(len, running.values()))), sites)
 
 
 def _pending(use: usage.RoleUsage) -> _Waiting:
@@ -91,13 +87,7 @@ async def _prepared_download_states(
     result: list[_Waiting] = []
     for server in prepare_status.servers(ctx, prepared):
         state = states.get(server.state, artifacts.OFFLINE)
-        detail = (
-            server.troubles[0].message
-            if server.troubles
-            else ""
-            if state == artifacts.OFFLINE
-            else server.reason
-        )
+        detail = server.troubles[0].message if server.troubles else "" if state == artifacts.OFFLINE else server.reason
         result += [(server.site, state, detail)] * roles[server.server]
     return result
 
@@ -112,7 +102,8 @@ async def download(
     artifact_cache = catalogue.from_context(ctx).artifact_cache
     if request.offset < 0 or not 0 < request.length <= artifacts.CHUNK_BYTES:
         raise errors.UsageError(
-            f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
+            f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and "
+            f"the length must be from 1 to {artifacts.CHUNK_BYTES}"
         )
     path = artifact_cache.store.pack(record.digest)
     is_packed = (request.offset > 0 and path.exists()) or await artifact_cache.wait_for_pack(
@@ -137,9 +128,7 @@ async def download(
     return artifacts.Content(record.digest, pack_id, size, data)
 
 
-async def remove(
-    ctx: context.RequestContext, caller: context.Caller, request: artifacts.Named
-) -> artifacts.Artifact:
+async def remove(ctx: context.RequestContext, caller: context.Caller, request: artifacts.Named) -> artifacts.Artifact:
     """Remove an artifact. Raises `NotFoundError` if it does not exist, and `RefusedError` if it is in use."""
     async with ctx.write_lock:
         ctx.require_writable()
@@ -147,7 +136,10 @@ async def remove(
         if reason := (await removal.unremovable_artifacts(ctx)).get(Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
-                hint=f"run `tiercast artifact status {record.name}` to see which sites run the artifact or are waiting for it",
+                hint=(
+                    f"run `tiercast artifact status {record.name}` to see which sites run the artifact "
+                    "or are waiting for it"
+                ),
             )
         await catalogue.commit(ctx, caller, msgspec.structs.replace(record, removed=True))
     return catalogue.from_context(ctx).view(record)

@@ -114,9 +114,7 @@ def needed_artifacts(ctx: context.RequestContext) -> frozenset[str]:
     return frozenset().union(*(backup.artifacts for backup in state.in_progress.values()))
 
 
-async def begin(
-    ctx: context.RequestContext, caller: context.Caller, _request: backups.Begin
-) -> backups.Begun:
+async def begin(ctx: context.RequestContext, caller: context.Caller, _request: backups.Begin) -> backups.Begun:
     """Record the request in the audit log, take a snapshot of the store, and return the keys. Raises
     `NoSpaceError` if the snapshot cannot be written.
     """
@@ -157,9 +155,7 @@ async def begin(
     )
 
 
-async def read_chunk(
-    ctx: context.RequestContext, caller: context.Caller, request: backups.Read
-) -> backups.Chunk:
+async def read_chunk(ctx: context.RequestContext, caller: context.Caller, request: backups.Read) -> backups.Chunk:
     """Return one chunk of the snapshot or of a packed artifact. Raises `NotFoundError` if the backup or the part
     does not exist, and `UsageError` if the offset or length is invalid.
     """
@@ -184,14 +180,10 @@ async def read_chunk(
         ) from error
 
 
-async def _read_full_pack_chunk(
-    content: artifact_cache.ArtifactCache, request: backups.Read
-) -> backups.Chunk:
+async def _read_full_pack_chunk(content: artifact_cache.ArtifactCache, request: backups.Read) -> backups.Chunk:
     path = content.store.pack(request.part)
     store.touch(path)  # an earlier reader may have retired the pack
-    if (request.offset == 0 or not path.exists()) and not await content.wait_for_pack(
-        request.part, uploads.ANSWER_S
-    ):
+    if (request.offset == 0 or not path.exists()) and not await content.wait_for_pack(request.part, uploads.ANSWER_S):
         if content.store.has(request.part):
             return backups.Chunk(backups.PREPARING)
         if request.offset == 0:
@@ -222,9 +214,7 @@ async def _read_increment(
 
 
 async def _write_increments(ctx: context.RequestContext, backup: _Backup, _job: artifact_cache.Job) -> None:
-    task = worker.Task(
-        "back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments)
-    )
+    task = worker.Task("back up", "", series=tuple(backup.artifacts.items()), folder=os.fsencode(backup.increments))
     async with ctx.component(Backups).packing:
         await catalogue.from_context(ctx).artifact_cache.perform(task)
 
@@ -236,9 +226,7 @@ def _read(path: pathlib.Path, request: backups.Read) -> backups.Chunk:
         return backups.Chunk(backups.READY, os.fstat(file.fileno()).st_size, data)
 
 
-async def finish(
-    ctx: context.RequestContext, caller: context.Caller, request: backups.Finish
-) -> backups.LastBackup:
+async def finish(ctx: context.RequestContext, caller: context.Caller, request: backups.Finish) -> backups.LastBackup:
     """Record that the client has written the whole archive. Raises `NotFoundError` if the backup does not exist."""
     state = ctx.component(Backups)
     async with ctx.write_lock:
@@ -246,9 +234,7 @@ async def finish(
             return state.last
         record = _find(ctx, caller, request.id).record
         last = record if state.last is None or record.created >= state.last.created else state.last
-        await _audit(
-            ctx, caller, f"backup {request.id} of revision {record.version.revision} completed", last
-        )
+        await _audit(ctx, caller, f"backup {request.id} of revision {record.version.revision} completed", last)
         state.last, state.last_id = last, request.id
         state.end(request.id)
     ctx.views_changed()
@@ -262,9 +248,7 @@ async def _audit(
     try:
         await _commit(ctx, caller, detail, last)
     except errors.NoSpaceError:
-        _LOG.warning(
-            "the store is too full for an audit entry", who=caller.name, source=caller.source, detail=detail
-        )
+        _LOG.warning("the store is too full for an audit entry", who=caller.name, source=caller.source, detail=detail)
         ctx.component(Backups).postponed.append((caller, f"{detail} earlier, while the store was full"))
         ctx.notifier.notify()
 

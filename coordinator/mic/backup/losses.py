@@ -54,15 +54,9 @@ async def find(ctx: context.RequestContext) -> float:
         is_lost = bool(await kept_source.revisions_replacing_lost_source(ctx))
         losses.lacks_source = is_lost and ctx.state.latest_rollout.migration is None
         losses.source_checked = version
-    if (
-        ctx.state.version.generation > 1 and losses.target is not target
-    ):  # only a recovery adopts such a revision
+    if ctx.state.version.generation > 1 and losses.target is not target:  # only a recovery adopts such a revision
         pins, stored = revisions.active_pins(ctx), await records.load(ctx)
-        lost = (
-            name
-            for name, one in pins.items()
-            if name not in stored or not stored[name].version_by_pin(one.pin)
-        )
+        lost = (name for name, one in pins.items() if name not in stored or not stored[name].version_by_pin(one.pin))
         documents = await revisions.distributed_documents(ctx)
         references = (one for document in documents for _, one in artifact_references.in_use(document))
         losses.secrets, losses.referenced, losses.target = tuple(sorted(lost)), frozenset(references), target
@@ -70,11 +64,7 @@ async def find(ctx: context.RequestContext) -> float:
         listed = {artifact_references.Reference(one.name, one.digest) for one in known.stored_records}
         missing = {one for one in listed if not known.attached.store.has(one.digest)}
         missing |= {one for one in losses.referenced - listed if one.digest}
-        delay_s = (
-            REPLICATION_S
-            if missing and len(topology.master_site_coordinators(ctx.state.expanded)) > 1
-            else 0.0
-        )
+        delay_s = REPLICATION_S if missing and len(topology.master_site_coordinators(ctx.state.expanded)) > 1 else 0.0
         due = ctx.clock.monotonic() + delay_s
         losses.artifacts = {one: losses.artifacts.get(one, due) for one in sorted(missing, key=str)}
     if before != (losses.secrets, tuple(losses.artifacts), losses.lacks_source):
@@ -113,18 +103,14 @@ async def _restore(
     for relay in [None] if known.artifact_cache.store.has(reference.digest) else holders:
         try:
             pack_id = "" if relay is None else await _download(ctx, relay, reference.digest)
-            action = worker.Task(
-                "import" if pack_id else "verify", reference.digest, "", pack_id, reference.name
-            )
+            action = worker.Task("import" if pack_id else "verify", reference.digest, "", pack_id, reference.name)
             try:
                 summary = await known.artifact_cache.perform(action)
             finally:
                 if pack_id:
                     known.artifact_cache.store.partial(pack_id).unlink(missing_ok=True)
         except (errors.TiercastError, OSError) as error:
-            _LOG.warning(
-                "cannot restore an artifact", artifact=reference.name, reason=redaction.reason(error)
-            )
+            _LOG.warning("cannot restore an artifact", artifact=reference.name, reason=redaction.reason(error))
             continue
         async with ctx.write_lock:
             record, wall = known.records.get(reference.name), ctx.clock.wall()
@@ -163,11 +149,7 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
         if pack_id not in {"", chunk.pack_id} or not chunk.data or chunk.size > uploads.PACK_BYTES:
             raise errors.ProtocolError(f"the site relay on {relay.server} sent an invalid chunk")
         pack_id, took_s = chunk.pack_id, ctx.clock.monotonic() - started
-        offset = await anyio.to_thread.run_sync(
-            uploads.append, artifacts, pack_id, offset, chunk.size, chunk.data
-        )
+        offset = await anyio.to_thread.run_sync(uploads.append, artifacts, pack_id, offset, chunk.size, chunk.data)
         if offset >= chunk.size:
             return pack_id
-        length = min(
-            messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, length * 2 if took_s < CHUNK_S else length // 2)
-        )
+        length = min(messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, length * 2 if took_s < CHUNK_S else length // 2))

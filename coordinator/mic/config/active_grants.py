@@ -1,8 +1,8 @@
 """Finds the applications that an account may deploy now: those that its scopes name, and that have a grant in the
 current document.
 
-Only source files hold grants, and a recovery can adopt a revision without them. The grants of the last active source then
-stay in force, except for those that a later document shows to have changed.
+Only source files hold grants, and a recovery can adopt a revision without them. The grants of the last active source
+then stay in force, except for those that a later document shows to have changed.
 """
 
 import types
@@ -38,20 +38,14 @@ async def _read(root: context.RequestContext) -> grants.Grants:
     if texts or not kept_source.is_recovered(root):
         return await kept_source.declared_grants(texts)
     revision = await kept_source.last_active_source_revision(root)
-    result = (
-        await kept_source.declared_grants(await kept_source.files_of_revision(root, revision))
-        if revision
-        else {}
-    )
+    result = await kept_source.declared_grants(await kept_source.files_of_revision(root, revision)) if revision else {}
     if not result or (earlier := await root.document(revision)) is None:
         return {}
     removed = earlier.applications.keys() - state.document.applications.keys()
     result = {name: grant for name, grant in result.items() if name not in removed}
     with_outcome = {one.version.revision for one in state.rollouts.values()}
     for staged in state.records.keys() - with_outcome:  # it may have become active after the backup
-        if revision < staged < state.version.revision and (
-            texts := await kept_source.files_of_revision(root, staged)
-        ):
+        if revision < staged < state.version.revision and (texts := await kept_source.files_of_revision(root, staged)):
             later = await kept_source.declared_grants(texts)
             result = {name: one for name, one in result.items() if _is_within(one, later.get(name))}
     return await anyio.to_thread.run_sync(grant_fit.uncontradicted, result, state.expanded)

@@ -45,17 +45,13 @@ async def choose_mode(ctx: context.RequestContext) -> None:
     if stored is not None:
         mode = compatibility.parse_mode(stored.value.decode(errors="replace"))
     elif (
-        published == compatibility.MODE_0_2
-        and not target.compatible_0_2
-        and await _has_keys_under(ctx.store, _OF_0_3)
+        published == compatibility.MODE_0_2 and not target.compatible_0_2 and await _has_keys_under(ctx.store, _OF_0_3)
     ):
         mode = compatibility.OFF  # 0.3.0 has run, but has not replaced the last target of 0.2.0
     elif published is not None:
         mode = published
     else:  # 0.2.0 writes its first key only after some seconds, so this server's own files count as well
-        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_keys_under(
-            ctx.store, _OF_0_2
-        )
+        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_keys_under(ctx.store, _OF_0_2)
         mode = compatibility.MODE if from_0_1 else compatibility.MODE_0_2
     is_unmarked = not target.second_schema and bool(await kept_source.last_source_revision(ctx))
     if is_unmarked and not mode and ctx.state.content.target.is_from_0_3 and await _has_file_templates(ctx):
@@ -66,9 +62,7 @@ async def choose_mode(ctx: context.RequestContext) -> None:
         recent = await _initial_recent_mode(ctx, published_recent)
     else:
         recent = compatibility.combined_recent_mode(stored_recent.value.decode(errors="replace"))
-    is_published = (
-        compatibility.oldest(mode) == published and recent == published_recent == target.recent_mode
-    )
+    is_published = compatibility.oldest(mode) == published and recent == published_recent == target.recent_mode
     if not is_published or (mode and stored is None) or (recent and stored_recent is None) or is_unmarked:
         marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
@@ -103,9 +97,7 @@ async def _has_file_templates(ctx: context.RequestContext) -> bool:
 
 def with_system_mode_0_3(ctx: context.RequestContext, mode: str) -> str:
     """Return mode 0.3 if the system is in it, unless `mode` is one of the other modes."""
-    return mode or (
-        compatibility.MODE_0_3 if ctx.component(running_system.TemplateCompatibility).is_mode_0_3 else ""
-    )
+    return mode or (compatibility.MODE_0_3 if ctx.component(running_system.TemplateCompatibility).is_mode_0_3 else "")
 
 
 def active_modes(ctx: context.RequestContext) -> tuple[str, ...]:
@@ -159,7 +151,8 @@ def _change(
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
 ) -> apitypes.CompatibilitySet:
-    """Turn a compatibility mode on or off for the whole system. Selecting an earlier mode leaves the recent mode as it is.
+    """Turn a compatibility mode on or off for the whole system. Selecting an earlier mode leaves the recent mode as it
+    is.
 
     Raises `RefusedError` if the switch would restart roles during a freeze, or would change the meaning of a
     `tiercast/2` document.
@@ -181,18 +174,14 @@ async def switch(
         restarts = target.compatible != (mode == compatibility.MODE)
         if restarts and not target.compatible:
             await _check_schema(ctx)
-        nodes = (
-            node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
-        )
+        nodes = (node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server))
         affected = [role for node in nodes for role in compatibility.roles_restarted_by_switch(node.roles)]
         affected = [] if changed and not restarts else affected
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
             await ctx.commit(_change(ctx, caller, modes, target.second_schema))
             ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = mode == compatibility.MODE_0_3
-    return apitypes.CompatibilitySet(
-        request.enabled, changed, tuple(sorted({role.name for role in affected})), mode
-    )
+    return apitypes.CompatibilitySet(request.enabled, changed, tuple(sorted({role.name for role in affected})), mode)
 
 
 async def _check_schema(ctx: context.RequestContext) -> None:
@@ -206,7 +195,10 @@ async def _check_schema(ctx: context.RequestContext) -> None:
     if await kept_source.last_source_revision(ctx) or any(map(kept_source.is_source, upcoming)):
         raise errors.RefusedError(
             f"the compatibility mode 0.1 cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
-            hint=f"if only one script needs the behaviour of release 0.1.0, set {compatibility.VARIABLE}={compatibility.MODE} for that script",
+            hint=(
+                "if only one script needs the behaviour of release 0.1.0, set "
+                f"{compatibility.VARIABLE}={compatibility.MODE} for that script"
+            ),
         )
 
 
@@ -214,6 +206,7 @@ def _check_freezes(ctx: context.RequestContext, sites: set[str]) -> None:
     for freeze in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE):
         if not freeze.site or freeze.site in sites:
             raise errors.RefusedError(
-                f"the compatibility mode cannot be switched while {f'site {freeze.site}' if freeze.site else 'the system'} is frozen",
+                "the compatibility mode cannot be switched while "
+                f"{f'site {freeze.site}' if freeze.site else 'the system'} is frozen",
                 hint=f"wait until the freeze ends, or run `tiercast thaw{freeze.site and f' --site {freeze.site}'}`",
             )

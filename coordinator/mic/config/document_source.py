@@ -31,8 +31,14 @@ from coordinator.support import wording
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it
-SOURCE_ONLY = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
-SOURCE_NOT_STORED = "only the source text differs from the active revision, and the new text cannot be stored while a rollout is in progress"
+SOURCE_ONLY = (
+    "only the source text differs from the active revision; applying the document stores the text as a new revision "
+    "and restarts nothing"
+)
+SOURCE_NOT_STORED = (
+    "only the source text differs from the active revision, and the new text cannot be stored while a "
+    "rollout is in progress"
+)
 
 
 class FindingsError(errors.TiercastError):
@@ -69,9 +75,7 @@ class Prepared(msgspec.Struct, frozen=True):
     inferred: renames.InferredRenames = renames.InferredRenames()
 
 
-def to_api_faults(
-    items: Sequence[findings.Finding], texts: Mapping[str, str] | None = None
-) -> tuple[base.Fault, ...]:
+def to_api_faults(items: Sequence[findings.Finding], texts: Mapping[str, str] | None = None) -> tuple[base.Fault, ...]:
     """Convert validation results to API faults, adding the source line if the text is available."""
     known = texts or {}
     return tuple(_fault(finding, known.get(finding.file, "") if finding.file else "") for finding in items)
@@ -129,14 +133,10 @@ def _check_names(file_names: Sequence[str]) -> None:
     identify the files in the store and in error messages.
     """
     if len(file_names) > FILES:
-        raise errors.UsageError(
-            f"too many files: {len(file_names)} (limit {FILES})", hint="combine some of the files"
-        )
+        raise errors.UsageError(f"too many files: {len(file_names)} (limit {FILES})", hint="combine some of the files")
     duplicate = next((name for name, count in collections.Counter(file_names).items() if count > 1), None)
     if duplicate is not None:
-        raise errors.UsageError(
-            f"two files have the name {duplicate[:80]!r}", hint="give each file a unique name"
-        )
+        raise errors.UsageError(f"two files have the name {duplicate[:80]!r}", hint="give each file a unique name")
     invalid = next(
         (name for name in file_names if not name.isprintable() or not 0 < len(name) <= NAME_CHARACTERS), None
     )
@@ -171,17 +171,16 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         return ready
     if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
         message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode 0.1 is on"
-        hint = "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat off` or `tiercast compat 0.2`"
-        raise InvalidError(
-            message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)])
+        hint = (
+            "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat "
+            "off` or `tiercast compat 0.2`"
         )
+        raise InvalidError(message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(warnings)))
 
 
-async def _compare_with_source(
-    ctx: context.RequestContext, ready: Prepared, *, is_revision: bool
-) -> Prepared:
+async def _compare_with_source(ctx: context.RequestContext, ready: Prepared, *, is_revision: bool) -> Prepared:
     """Compare the uploaded files with the source files that are stored for the active revision. If only the source
     text differs, mark the document as needing a new revision. Add a warning if a flat document would replace a
     `tiercast/2` source.
@@ -192,7 +191,8 @@ async def _compare_with_source(
         return with_warning(
             ready,
             f"this flat document replaces the {model.SOURCE_SCHEMA} source of revision {replaced}",
-            f"to keep the templates and variables of that source, edit the output of `tiercast show {replaced} --document` instead",
+            f"to keep the templates and variables of that source, edit the output of `tiercast show {replaced} "
+            "--document` instead",
         )
     if is_source and not is_revision and ready.digest != ctx.state.content.digest:
         explained = await recompiled.rerendered_file_warnings(ctx, ready.document, ready.digest)
@@ -221,19 +221,17 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
     """
     roles = expansion.expand(document).roles.values()
     texts = {
-        placed.name: placeholders
-        for placed in roles
-        if (placeholders := compatibility.differing_placeholders(placed))
+        placed.name: placeholders for placed in roles if (placeholders := compatibility.differing_placeholders(placed))
     }
     if not texts:
         return []
     listed = wording.listing(sorted({text for placeholders in texts.values() for text in placeholders}))
-    message = f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
+    message = (
+        f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
+    )
     hint = "to give placeholders their current meaning, run `tiercast compat off`"
     return [
-        findings.Finding(
-            rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint
-        )
+        findings.Finding(rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint)
     ]
 
 
@@ -283,9 +281,7 @@ def normalize_notation(ctx: context.RequestContext, ready: Prepared) -> Prepared
     If the new document and the active document express the same thing in different ways, the result uses the active
     document's notation.
     """
-    document = equivalence.preserve_notation(
-        ctx.state.document, ready.document, (file.text for file in ready.texts)
-    )
+    document = equivalence.preserve_notation(ctx.state.document, ready.document, (file.text for file in ready.texts))
     return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
@@ -298,7 +294,9 @@ def _check_source(source: base.Source) -> None:
 
 
 async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[records.Text, ...]:
-    """Return the files that a request refers to, without compiling them. Raises the same errors as `prepare_document`."""
+    """Return the files that a request refers to, without compiling them. Raises the same errors as
+    `prepare_document`.
+    """
     _check_source(source)
     if source.revision:
         return (await load_stored_revision(ctx, source.revision)).texts
@@ -334,14 +332,10 @@ async def load_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     return Prepared(document, body, record.digest, (), uploaded_files)
 
 
-async def validate_flat_document(
-    ctx: context.RequestContext, document: model.Document
-) -> tuple[findings.Finding, ...]:
+async def validate_flat_document(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
     """Validate a flat document without blocking the event loop."""
     memo = ctx.component(compiling.CompilerCache).memo.validated
-    return await anyio.to_thread.run_sync(
-        functools.partial(validation.validate, document, ctx.catalogue, memo=memo)
-    )
+    return await anyio.to_thread.run_sync(functools.partial(validation.validate, document, ctx.catalogue, memo=memo))
 
 
 async def draft_files(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
@@ -372,9 +366,7 @@ async def load_stored_revision(ctx: context.RequestContext, revision: int) -> Pr
             hint="run `tiercast history` to see the stored revisions",
         )
     document = await ctx.decode_document(body)
-    return Prepared(
-        document, body, model.digest(body), (), await kept_source.files_of_revision(ctx, revision)
-    )
+    return Prepared(document, body, model.digest(body), (), await kept_source.files_of_revision(ctx, revision))
 
 
 async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Prepared:
@@ -421,8 +413,8 @@ def wrap_generated(document: model.Document, files: tuple[records.Text, ...] = (
 async def prepare_generated(
     ctx: context.RequestContext, document: model.Document, files: tuple[records.Text, ...]
 ) -> Prepared:
-    """Do what `wrap_generated` does without blocking the event loop. The result shares its unchanged parts with the active
-    document.
+    """Do what `wrap_generated` does without blocking the event loop. The result shares its unchanged parts with the
+    active document.
     """
     active = ctx.state.document
 

@@ -26,9 +26,7 @@ DRAFT_BYTES = 2
 PAGE = 500  # the maximum of the API and the command line
 
 
-async def upload(
-    ctx: context.RequestContext, caller: context.Caller, arguments: base.Upload
-) -> base.Uploaded:
+async def upload(ctx: context.RequestContext, caller: context.Caller, arguments: base.Upload) -> base.Uploaded:
     """Save the uploaded files as a draft. Raises `InvalidError` if the files contain no document, or the error of a
     failed commit.
     """
@@ -47,15 +45,11 @@ async def upload(
                 _draft_id(ctx), model.digest(body), len(body), read.valid, caller.name, arguments.message,
                 ctx.clock.wall(), caller.request, request,
             )  # fmt: skip
-            await ctx.commit(
-                _build_save_change(ctx, caller, draft, (texts, b"" if read.uses_defaults else body))
-            )
+            await ctx.commit(_build_save_change(ctx, caller, draft, (texts, b"" if read.uses_defaults else body)))
     return base.Uploaded(draft.id, draft.valid, draft.digest, draft.size_bytes, result)
 
 
-def _find_retried_draft(
-    ctx: context.RequestContext, caller: context.Caller, request: str
-) -> records.Draft | None:
+def _find_retried_draft(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Draft | None:
     """Return the draft that this caller's request already created, if the request is a retry.
 
     Raises `ReusedKeyError` if the request id was used for a different request.
@@ -86,7 +80,8 @@ def _build_save_change(
 ) -> context.Change:
     """Build the change that stores a draft. `items` holds the uploaded text and its canonical form.
 
-    The canonical form is empty if it depends on the running system, so that the draft is compiled again when it is used.
+    The canonical form is empty if it depends on the running system, so that the draft is compiled again when it is
+    used.
     """
     texts, body = items
     drafts = {**ctx.state.drafts, draft.id: draft}
@@ -108,16 +103,12 @@ def _build_save_change(
     return context.Change(tuple(operations), new_state, caller=caller, detail=f"draft {draft.id}")
 
 
-async def validate(
-    ctx: context.RequestContext, _caller: context.Caller, request: base.Validate
-) -> base.Validated:
+async def validate(ctx: context.RequestContext, _caller: context.Caller, request: base.Validate) -> base.Validated:
     read = await document_source.parse_and_validate(ctx, request.files)
     return base.Validated(read.valid, document_source.to_api_faults(read.findings, read.texts))
 
 
-async def history(
-    ctx: context.RequestContext, _caller: context.Caller, request: base.History
-) -> base.HistoryView:
+async def history(ctx: context.RequestContext, _caller: context.Caller, request: base.History) -> base.HistoryView:
     """List the revisions, newest first. If the request names a server, list only the revisions that changed
     something on that server. If the server is `*`, list all revisions, each with a summary of its changes.
     """
@@ -132,8 +123,7 @@ async def history(
         result = [
             number
             for number in result
-            if request.application
-            in (_applications(ctx, number) or ended.get(number) or (request.application,))
+            if request.application in (_applications(ctx, number) or ended.get(number) or (request.application,))
         ]
     if request.server not in {"", "*"}:
         return await _server_history(ctx, request.server, result, limit)
@@ -158,9 +148,7 @@ async def _applications_ended_by_recovery(ctx: context.RequestContext) -> dict[i
     parents = {
         number: rollout_history.previous_revision(ctx, number)
         for number, record in ctx.state.records.items()
-        if ctx.state.document.applications
-        and number not in known
-        and record.generation < ctx.state.version.generation
+        if ctx.state.document.applications and number not in known and record.generation < ctx.state.version.generation
     }
     return {
         number: tuple(sorted(await section_history.recompiled_applications(ctx, parent, number)))
@@ -229,9 +217,7 @@ def _revision(
         first_revision=release_names.first_revision(ctx, record.revision),
         activated_as=release_names.activated_as(ctx, record.revision),
         replaced=any(one.is_replaced for one in ctx.state.rollouts.values() if one.version == version),
-        outcome_of=max(
-            (one.outcome_of for one in ctx.state.rollouts.values() if one.version == version), default=0
-        ),
+        outcome_of=max((one.outcome_of for one in ctx.state.rollouts.values() if one.version == version), default=0),
     )
 
 
@@ -244,9 +230,7 @@ def _renumbered_rollout(ctx: context.RequestContext, version: names.Version) -> 
 def _applications(ctx: context.RequestContext, revision: int) -> tuple[str, ...]:
     """Return the applications that a revision has changed or stages."""
     staged = [
-        one
-        for one in ctx.root.state.rollouts_in_progress
-        if not one.activated and one.version.revision == revision
+        one for one in ctx.root.state.rollouts_in_progress if not one.activated and one.version.revision == revision
     ]
     entries = (one for one in ctx.state.rollouts.values() if one.version.revision == revision)
     return tuple(sorted({name for one in staged or entries for name in one.applications}))
@@ -275,9 +259,7 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     return "withdrawn" if is_withdrawn else "superseded"
 
 
-async def drafts(
-    ctx: context.RequestContext, _caller: context.Caller, _request: views.Drafts
-) -> views.DraftsView:
+async def drafts(ctx: context.RequestContext, _caller: context.Caller, _request: views.Drafts) -> views.DraftsView:
     """List at most `DRAFTS_KEPT` drafts, newest first."""
     newest = sorted(ctx.state.drafts.values(), key=lambda draft: (-draft.saved, draft.id))
     return views.DraftsView(tuple(_draft(draft) for draft in newest))
@@ -321,9 +303,7 @@ async def _files(ctx: context.RequestContext, revision: int) -> tuple[base.File,
     return (base.File(f"revision-{revision}.json", msgspec.json.format(body, indent=2).decode() + "\n"),)
 
 
-async def schema(
-    ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
-) -> base.SchemaView:
+async def schema(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.SchemaView:
     return base.SchemaView(document_schema.json_schema(ctx.catalogue))
 
 
@@ -339,7 +319,5 @@ async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: 
 
 def problem(error: errors.TiercastError) -> base.Problem:
     """Convert an error to the `Problem` that the API returns."""
-    result: tuple[base.Fault, ...] = (
-        error.findings if isinstance(error, document_source.FindingsError) else ()
-    )
+    result: tuple[base.Fault, ...] = error.findings if isinstance(error, document_source.FindingsError) else ()
     return base.Problem(error.code, error.message, error.hint, result)

@@ -56,9 +56,7 @@ def _names(body: bytes) -> _Names:
     role_names, site_names = (_ENTRIES.decode(sections.get(name, b"{}")) for name in ("roles", "sites"))
     roles = expansion.expand(model.decode_by_parts(body), referring=False).roles if _MARK in body else {}
     renamed = {name: one.identity for name, one in roles.items() if one.identity != name}
-    return _Names(
-        frozenset(map(names.RoleName, role_names)), frozenset(map(names.SiteName, site_names)), renamed
-    )
+    return _Names(frozenset(map(names.RoleName, role_names)), frozenset(map(names.SiteName, site_names)), renamed)
 
 
 async def history(ctx: context.RequestContext, document: model.Document) -> identities.History:
@@ -127,7 +125,9 @@ class _DataSetTracer:
         self._decoded: dict[int, returning_data.Revision] = {}
 
     async def last_instances(self, instances: returning_data.Instances) -> returning_data.Instances:
-        """Return the last instances of the data set to which `instances` belonged, or nothing if they have never run."""
+        """Return the last instances of the data set to which `instances` belonged, or nothing if they have
+        never run.
+        """
         known = {id(one) for one in self._distinct if any(one.has_identity(it.role) for it in instances)}
         for first, one in self._revisions.items() if known else ():
             if id(one) in known and (ran := instances.intersection(await self._revision(first))):

@@ -63,15 +63,13 @@ async def files_of_revision(ctx: context.RequestContext, revision: int) -> Texts
     for earlier in sorted(known, reverse=True):
         is_same = earlier < revision and known[earlier].digest == known[revision].digest
         if is_same and (texts := await _stored(ctx, earlier)):
-            return (
-                texts if is_source(texts) and not await _has_outdated_grants(ctx, earlier, revision) else ()
-            )
+            return texts if is_source(texts) and not await _has_outdated_grants(ctx, earlier, revision) else ()
     return ()
 
 
 async def _has_outdated_grants(ctx: context.RequestContext, earlier: int, revision: int) -> bool:
-    """Return whether the grants have changed between two revisions. Equal documents can have different grants, and after
-    a recovery, even a team can issue a revision without files.
+    """Return whether the grants have changed between two revisions. Equal documents can have different grants, and
+    after a recovery, even a team can issue a revision without files.
     """
     if not is_recovered(ctx) or (last := await last_active_source_revision(ctx, revision)) <= earlier:
         return False

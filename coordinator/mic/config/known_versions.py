@@ -27,14 +27,10 @@ def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, vers
         agent = messages.PROTOCOL if facts.ack is None else facts.ack.speaks
         behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
         behind |= {
-            worker.node: worker.speaks
-            for worker in (facts.ack.workers if facts.ack else ())
-            if worker.speaks < agent
+            worker.node: worker.speaks for worker in (facts.ack.workers if facts.ack else ()) if worker.speaks < agent
         }
         if behind or agent < messages.PROTOCOL:
-            result[item.name] = versions.InstalledVersions(
-                agent, behind, bool(facts.links) or item.name in workers
-            )
+            result[item.name] = versions.InstalledVersions(agent, behind, bool(facts.links) or item.name in workers)
     return result
 
 
@@ -70,7 +66,8 @@ def require_feature_support(
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
-            f"{_format_version_requirement(feature)}, but an older version runs on {versions.format_servers(blocking, known)}",
+            f"{_format_version_requirement(feature)}, but an older version runs on "
+            f"{versions.format_servers(blocking, known)}",
             hint=f"{versions.upgrade_advice(blocking, known)}; or {otherwise}",
         )
 
@@ -82,7 +79,9 @@ def outdated_offline_warnings(
     known = outdated_servers(ctx)
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     offline = [server for server in too_old if not known[server].connected]
-    message = f"{_format_version_requirement(feature)}, so it has no effect on {versions.format_servers(offline, known)}"
+    message = (
+        f"{_format_version_requirement(feature)}, so it has no effect on {versions.format_servers(offline, known)}"
+    )
     return (transition.RuleWarning("D13", message),) if offline else ()
 
 
@@ -123,9 +122,7 @@ async def source_warnings(
     return (transition.RuleWarning("D13", message),)
 
 
-def check_rollout(
-    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
-) -> None:
+def check_rollout(ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference) -> None:
     """Raise `RefusedError` if a connected server is too old for the options of a rollout."""
     for feature, servers, otherwise in _rollout_feature_uses(ctx, policy, difference):
         require_feature_support(ctx, feature, servers, otherwise)
@@ -136,11 +133,7 @@ def rollout_warnings(
 ) -> list[transition.RuleWarning]:
     """Return a warning for each option of a rollout that an offline server is too old for."""
     needed = _rollout_feature_uses(ctx, policy, difference)
-    return [
-        warning
-        for feature, servers, _ in needed
-        for warning in outdated_offline_warnings(ctx, feature, servers)
-    ]
+    return [warning for feature, servers, _ in needed for warning in outdated_offline_warnings(ctx, feature, servers)]
 
 
 def _rollout_feature_uses(
@@ -156,8 +149,7 @@ def _rollout_feature_uses(
     changed = difference.affected_servers
     if policy.window:
         is_daily = (
-            policy.window != maintenance_windows.PER_SITE
-            and maintenance_windows.Window.parse(policy.window).is_daily
+            policy.window != maintenance_windows.PER_SITE and maintenance_windows.Window.parse(policy.window).is_daily
         )
         yield (
             features.WINDOW if is_daily else features.WEEKLY_WINDOW,

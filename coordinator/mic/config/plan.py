@@ -122,10 +122,7 @@ def _servers_by_revision_range(
         if (facts := view.facts[server]).links and facts.ack is not None and not facts.ack.applications
     }
     if not awaited:
-        return {
-            (oldest, min(latest, oldest)): servers
-            for oldest, servers in servers_by_oldest_revision(ctx).items()
-        }
+        return {(oldest, min(latest, oldest)): servers for oldest, servers in servers_by_oldest_revision(ctx).items()}
     result: dict[tuple[int, int], set[names.ServerName]] = {}
     for oldest, servers in servers_by_oldest_revision(ctx).items():
         for server in servers:
@@ -133,9 +130,7 @@ def _servers_by_revision_range(
     return {key: frozenset(servers) for key, servers in result.items()}
 
 
-async def servers_by_revision(
-    ctx: context.RequestContext, restored: int = 0
-) -> dict[int, frozenset[names.ServerName]]:
+async def servers_by_revision(ctx: context.RequestContext, restored: int = 0) -> dict[int, frozenset[names.ServerName]]:
     """Map each revision to the servers that may be running it.
 
     The change rules read only some parts of a document. If several revisions are equal in those parts, only the
@@ -237,9 +232,7 @@ def offline_servers(ctx: context.RequestContext, target: model.Document) -> froz
         for admission in ctx.state.content.admissions.values()
         if admission.content.server_id in linked
     }
-    return frozenset(
-        {*topology.site_by_server(target), *topology.site_by_server(ctx.state.document)} - online
-    )
+    return frozenset({*topology.site_by_server(target), *topology.site_by_server(ctx.state.document)} - online)
 
 
 async def store_members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
@@ -251,8 +244,7 @@ async def store_members(ctx: context.RequestContext) -> frozenset[names.ServerNa
     move = await prepare.ready_move(ctx)
     if move is not None:
         return frozenset(
-            ctx.state.content.admissions[store_member.server].content.name
-            for store_member in move.new_members
+            ctx.state.content.admissions[store_member.server].content.name for store_member in move.new_members
         )
     status = await ctx.store.status()
     admissions = ctx.state.content.admissions
@@ -320,9 +312,7 @@ async def plan(
     return result
 
 
-def _warm_derived_caches(
-    active: model.Document, target: document_source.Prepared, result: transition.Plan
-) -> None:
+def _warm_derived_caches(active: model.Document, target: document_source.Prepared, result: transition.Plan) -> None:
     """Compute the values that the documents and the difference keep, so that the checks of a change find them ready
     and do not block the event loop.
     """

@@ -26,8 +26,8 @@ NAMED = 200  # servers in one view, those with problems first
 
 
 async def poll_servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
-    """Ask the connected servers whether they have stored the prepared revision. Calls within `POLL_INTERVAL_S` seconds of
-    the previous round of requests do nothing.
+    """Ask the connected servers whether they have stored the prepared revision. Calls within `POLL_INTERVAL_S` seconds
+    of the previous round of requests do nothing.
 
     Servers that have already confirmed the revision are not queried again.
     """
@@ -40,18 +40,10 @@ async def poll_servers(ctx: context.RequestContext, prepared: state_state.Prepar
         known.time = now
         links = [relay.link for relay in ctx.master.relays]
         known.relays = {link: known.relays.get(link, "not asked yet") for link in links}
-        peers: list[server_requests.Peer] = [
-            link for link in links if _state(known.relays[link], digest) != "held"
-        ]
-        peers += [
-            server
-            for server in _connected_servers(ctx)
-            if _state(known.servers.get(server), digest) != "held"
-        ]
+        peers: list[server_requests.Peer] = [link for link in links if _state(known.relays[link], digest) != "held"]
+        peers += [server for server in _connected_servers(ctx) if _state(known.servers.get(server), digest) != "held"]
         responses = await ctx.servers.call_each(operations.CHECK, {peer: (peer, None) for peer in peers})
-        has_problems = (
-            isinstance(one, prepared_body.PrepareStatus) and one.problems for one in responses.values()
-        )
+        has_problems = (isinstance(one, prepared_body.PrepareStatus) and one.problems for one in responses.values())
         if known.document is None and any(has_problems):
             known.document = await ctx.decode_document(prepared.body)
         for peer, response in responses.items():
@@ -109,9 +101,7 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
     """
     digest, record = prepared.record.digest, prepared.record
     checks = servers(ctx, prepared)
-    counts: Mapping[str, int] = {
-        state: sum(checked.state == state for checked in checks) for state in prepare.STATES
-    }
+    counts: Mapping[str, int] = {state: sum(checked.state == state for checked in checks) for state in prepare.STATES}
     worst = sorted(checks, key=lambda checked: (prepare.STATES.index(checked.state), checked.server))
     return prepare.PreparedView(
         version=names.Version(record.generation, record.revision),
@@ -132,9 +122,7 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
     answers, document = known.servers, known.document or ctx.state.document
     failing_relays = _failing_relays(ctx, digest)
     return [
-        _server_status(
-            ctx, server, _for_applications(ctx, answers.get(server), document), digest, failing_relays
-        )
+        _server_status(ctx, server, _for_applications(ctx, answers.get(server), document), digest, failing_relays)
         for server in _enrolled_servers(ctx)
     ]
 
@@ -196,6 +184,4 @@ def _server_status(
         return prepare.Checked(entry.name, entry.site, "blocked", reason=reason)
     reported = answer.problems if state == "refused" else ()
     problems = tuple(prepare.Trouble(problem.role, problem.code, problem.message) for problem in reported)
-    return prepare.Checked(
-        entry.name, entry.site, state, problems, reason=answer.progress if state == "coming" else ""
-    )
+    return prepare.Checked(entry.name, entry.site, state, problems, reason=answer.progress if state == "coming" else "")

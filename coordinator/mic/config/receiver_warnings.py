@@ -19,11 +19,7 @@ async def for_document(ctx: context.RequestContext, document: model.Document) ->
         for name, receiver in listed.items()
         if receiver.secret and await records.get(ctx, receiver.secret) is None
     ]
-    if listed and (
-        older := known_versions.servers_lacking(ctx, features.NOTIFICATIONS, ctx.state.document.servers)
-    ):
+    if listed and (older := known_versions.servers_lacking(ctx, features.NOTIFICATIONS, ctx.state.document.servers)):
         release = features.release(features.NOTIFICATIONS.since)
-        messages.append(
-            f"a coordinator before version {release} sends no notifications: {wording.listing(older)}"
-        )
+        messages.append(f"a coordinator before version {release} sends no notifications: {wording.listing(older)}")
     return [transition.RuleWarning(RULE, message) for message in messages]

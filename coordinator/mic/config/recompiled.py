@@ -42,7 +42,10 @@ async def rerendered_file_warnings(
     listed = [f"{name} of {role}" for role, name in sorted(set(files).intersection(changed))]
     if not listed:
         return []
-    message = f"this version of Tiercast renders the file templates of the active revision differently, which changes {wording.listing(listed)}"
+    message = (
+        "this version of Tiercast renders the file templates of the active revision differently, which changes "
+        f"{wording.listing(listed)}"
+    )
     return [findings.Finding("S01", "warning", ("schema",), message, _HINT)]
 
 

@@ -1,5 +1,5 @@
-"""Lets the data and the secrets of a program follow a rename of its role, its group or its site, and rejects a change that
-may or may not be a rename.
+"""Lets the data and the secrets of a program follow a rename of its role, its group or its site, and rejects a change
+that may or may not be a rename.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,9 +31,7 @@ class InferredRenames(msgspec.Struct, frozen=True):
     sites: site_renames.RenameAnalysis = site_renames.RenameAnalysis()
 
 
-async def with_identities(
-    ctx: context.RequestContext, document: model.Document, *, is_large: bool
-) -> model.Document:
+async def with_identities(ctx: context.RequestContext, document: model.Document, *, is_large: bool) -> model.Document:
     """Return only the document of `resolve`."""
     return (await resolve(ctx, document, None, is_large=is_large))[0]
 
@@ -53,9 +51,7 @@ async def resolve(
     history = await earlier_roles.history(ctx, document)
     added = document.sites.keys() - active.document.sites.keys()
     earlier = await earlier_roles.sites(ctx, added) if added and former is not None else {}
-    secrets = (
-        await records.load(ctx) if added and active.document.sites.keys() - document.sites.keys() else {}
-    )
+    secrets = await records.load(ctx) if added and active.document.sites.keys() - document.sites.keys() else {}
 
     def compute() -> tuple[model.Document, InferredRenames]:
         new = expansion.expand(document, earlier=active.document)
@@ -86,11 +82,7 @@ def add_to_plan(
     def extended(one: transition.Plan) -> transition.Plan:
         return msgspec.structs.replace(one, renames=inferred, warnings=(*one.warnings, *warnings))
 
-    if (
-        migration_plan is not None
-        and migration_plan.steps
-        and (last := migration_plan.steps[-1]).plan is not None
-    ):
+    if migration_plan is not None and migration_plan.steps and (last := migration_plan.steps[-1]).plan is not None:
         last = msgspec.structs.replace(last, plan=extended(last.plan))
         migration_plan = msgspec.structs.replace(migration_plan, steps=(*migration_plan.steps[:-1], last))
     return extended(plan), migration_plan
@@ -106,9 +98,7 @@ def check_removals(found: InferredRenames, removals: removal_guard.Removals, all
     site may only be renamed.
     """
     if allowed in {removal_guard.UNSAID, removal_guard.NO_SITE} or 0 <= allowed < removals.count:
-        _reject_ambiguities(
-            found.sites.replacements, f"to remove {removals}, add --allow-removals {removals.count}"
-        )
+        _reject_ambiguities(found.sites.replacements, f"to remove {removals}, add --allow-removals {removals.count}")
     if allowed > removals.count:
         evidence = f"--allow-removals {allowed} may confirm its removal"
         of_roles = (
@@ -132,9 +122,7 @@ def _reject_ambiguities(ambiguities: Sequence[identities.Ambiguity], *other_read
     if ambiguities:
         messages = wording.listing((one.message for one in ambiguities), LISTED, separator="; ")
         readings = (reading for one in ambiguities[:LISTED] for reading in one.readings)
-        raise errors.RefusedError(
-            f"the change is ambiguous: {messages}", hint="; ".join((*readings, *other_readings))
-        )
+        raise errors.RefusedError(f"the change is ambiguous: {messages}", hint="; ".join((*readings, *other_readings)))
 
 
 async def inherited_secrets(
@@ -161,9 +149,7 @@ async def inherited_secrets(
             secret = stored.get(name, secret_index.Secret(name, 0, ()))
             in_use = [version.pin for version in secret.versions]
             result.append(
-                await versions.version_for_value(
-                    ctx, author, secret, secret_values.value_of(payload), None, in_use
-                )
+                await versions.version_for_value(ctx, author, secret, secret_values.value_of(payload), None, in_use)
             )
     versions.check_fits_transaction(len(result), "rename the sites in several changes")
     return tuple(result)

@@ -79,8 +79,7 @@ async def record_operation(
     failed = sorted({one.role for ack in acks for one in ack.roles if role_states.from_ack(one).is_problem})
     revision, changes = record.own_revision, {}
     documents = [
-        await ctx.document(number)
-        for number in ((record.previous.revision or record.base.revision), revision)
+        await ctx.document(number) for number in ((record.previous.revision or record.base.revision), revision)
     ]
     if failed and documents[0] is not None and documents[1] is not None:
         old = await anyio.to_thread.run_sync(expansion.expand, documents[0])
@@ -100,15 +99,13 @@ async def record_operation(
     return _put((*await _load(ctx), revert)[-KEPT:])
 
 
-async def mark_settled_operations(
-    ctx: context.RequestContext, application: str = ""
-) -> tuple[commands.Operation, ...]:
-    """Return the writes that settle the reverts, because the user has applied a document or an application's section."""
+async def mark_settled_operations(ctx: context.RequestContext, application: str = "") -> tuple[commands.Operation, ...]:
+    """Return the writes that settle the reverts, because the user has applied a document or an
+    application's section.
+    """
     reverts = await _load(ctx)
     settled = tuple(
-        msgspec.structs.replace(one, is_settled=True)
-        if not application or one.applications == (application,)
-        else one
+        msgspec.structs.replace(one, is_settled=True) if not application or one.applications == (application,) else one
         for one in reverts
     )
     return () if settled == reverts else (_put(settled),)

@@ -19,9 +19,7 @@ _SUMMARY = msgspec.msgpack.Decoder(change_summary.Summary)
 
 def store_operations(revision: int, summary: change_summary.Summary) -> tuple[commands.Put, ...]:
     """Return the writes that store the summary of what a revision changed."""
-    return chunks.chunk_write_operations(
-        keys.change_summary_prefix(revision), msgspec.msgpack.encode(summary)
-    )
+    return chunks.chunk_write_operations(keys.change_summary_prefix(revision), msgspec.msgpack.encode(summary))
 
 
 async def load_summary(ctx: context.RequestContext, revision: int) -> change_summary.Summary | None:

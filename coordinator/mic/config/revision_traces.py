@@ -47,9 +47,7 @@ async def time_to_ready_ms(ctx: context.RequestContext, rollout: records.Rollout
     trace records that time.
     """
     trace = await of_revision(ctx, rollout.version.revision)
-    view = (
-        msgspec.json.decode(trace.view, type=traces.TraceView) if trace is not None and trace.view else None
-    )
+    view = msgspec.json.decode(trace.view, type=traces.TraceView) if trace is not None and trace.view else None
     if view is None or (view.rollout, view.state) != (rollout.id, convergence.RolloutState.REACHED):
         return None
     return sum(step.took_ms for step in view.critical if step.what != "plan")

@@ -29,7 +29,9 @@ def recent_mode(ctx: context.RequestContext) -> str:
 
 
 async def from_context(ctx: context.RequestContext) -> running.RunningSystem:
-    """Return the active document. During a migration, return its destination, because the steps have temporary roles."""
+    """Return the active document. During a migration, return its destination, because the steps have
+    temporary roles.
+    """
     state = ctx.state
     document, body, latest = state.document, state.body, state.latest_rollout
     if latest.in_progress is not None and latest.migration is not None and latest.documents is not None:
@@ -46,6 +48,4 @@ async def from_context(ctx: context.RequestContext) -> running.RunningSystem:
 async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:
     """Return what a client needs to compile a document in the same way as the coordinator."""
     system = await from_context(ctx)
-    return base.Basis(
-        system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3, system.is_mode_0_5
-    )
+    return base.Basis(system.body.decode(), tuple(sorted(system.absent)), system.is_mode_0_3, system.is_mode_0_5)

@@ -66,9 +66,7 @@ def pin_from_origins(
         for name, reference in secret_references.newest_versions(expansion.expand(origin)).items()
     }
     pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
-    document = secret_references.pin_versions(
-        expansion.expand(ready.document), pins, ctx.catalogue, ctx.state.document
-    )
+    document = secret_references.pin_versions(expansion.expand(ready.document), pins, ctx.catalogue, ctx.state.document)
     return document_source.wrap_generated(document, ready.texts)
 
 
@@ -82,11 +80,7 @@ def repeat_rotations(
     ctx: context.RequestContext, ready: document_source.Prepared, old: model.Document, new: model.Document
 ) -> document_source.Prepared:
     """Give a document the versions of the secrets that the change from `old` to `new` rotates."""
-    if (
-        old is new
-        or not secret_references.may_be_in(ready.body)
-        or not (rotated := rotated_versions(old, new))
-    ):
+    if old is new or not secret_references.may_be_in(ready.body) or not (rotated := rotated_versions(old, new)):
         return ready
     return _with_versions(ctx, ready, rotated)
 
@@ -94,8 +88,8 @@ def repeat_rotations(
 def undo_rotations(
     ctx: context.RequestContext, ready: document_source.Prepared, old: model.Document, new: model.Document
 ) -> document_source.Prepared:
-    """Give a document the earlier versions of the secrets that the change from `old` to `new` has rotated, unless a later
-    change has rotated them again.
+    """Give a document the earlier versions of the secrets that the change from `old` to `new` has rotated, unless a
+    later change has rotated them again.
     """
     if not secret_references.may_be_in(ready.body) or not (earlier := rotated_versions(new, old)):
         return ready
@@ -122,9 +116,7 @@ def _pin_versions(
 ) -> document_source.Prepared:
     """Pin the versions. `new_versions` holds the rotations of the request, and the secrets that follow a rename."""
     rotations = (*new_versions[0], *new_versions[1])
-    pins = {
-        name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
-    }
+    pins = {name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))}
     pins |= {name: reference.pin for name, reference in revisions.active_pins(ctx).items()}
     expanded = expansion.expand(ready.document)
     roles = [
@@ -135,9 +127,7 @@ def _pin_versions(
         and secret_references.uses_secrets(ctx.catalogue, placed.type)
     ]
     distinct = list({id(placed.params): placed for placed in roles}.values())
-    missing = sorted(
-        secret_references.to_generate(distinct) - pins.keys() - {one.secret.name for one in rotations}
-    )
+    missing = sorted(secret_references.to_generate(distinct) - pins.keys() - {one.secret.name for one in rotations})
     versions.check_fits_transaction(len(missing), "add the roles in several changes")
     generated = tuple(versions.generate_first(ctx, author, name) for name in missing)
     versions.check_quota(stored, (*new_versions[1], *generated))
@@ -150,9 +140,7 @@ def _pin_versions(
     )
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
-        raise document_source.InvalidError(
-            message, document_source.to_api_faults(errors), hint=errors[0].hint
-        )
+        raise document_source.InvalidError(message, document_source.to_api_faults(errors), hint=errors[0].hint)
     ready = document_source.with_pins(
         ctx, ready, secret_references.pin_versions(expanded, pins, ctx.catalogue, ctx.state.document)
     )
@@ -181,15 +169,15 @@ def _unusable_secret_findings(
             elif not version.fits_environment and _is_in_environment(placed, key):
                 unfit.append((name, placed))
     if missing:
-        yield _finding(
-            missing, "missing", f"create the secret with `tiercast secret put {min(dict(missing))}`"
-        )
+        yield _finding(missing, "missing", f"create the secret with `tiercast secret put {min(dict(missing))}`")
     if unfit:
         yield _finding(
             unfit,
             "unsuitable",
-            "remove `environment` from the secret's entry, and let the program read the secret from the file {secret:KEY}",
-            f": an environment variable must not contain a NUL byte or exceed {limits.SECRET_ENVIRONMENT_BYTES // 1024} KiB",
+            "remove `environment` from the secret's entry, and let the program read the secret from "
+            "the file {secret:KEY}",
+            ": an environment variable must not contain a NUL byte or exceed "
+            f"{limits.SECRET_ENVIRONMENT_BYTES // 1024} KiB",
         )
     if lost:
         hint = f"set the secret again with `tiercast secret put {min(dict(lost))}`"
@@ -202,15 +190,16 @@ def _unusable_secret_findings(
         yield msgspec.structs.replace(finding, severity="warning")
 
 
-def _newer_version_warnings(
-    roles: list[expansion.PlacedRole], pins: Mapping[str, str]
-) -> Iterator[findings.Finding]:
+def _newer_version_warnings(roles: list[expansion.PlacedRole], pins: Mapping[str, str]) -> Iterator[findings.Finding]:
     """Warn that restoring an earlier revision does not restore the earlier values of its secrets."""
     written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
     current = set(pins.values())  # a role that names a new secret has inherited its template's pin so far
     changed = sorted({reference.name for reference in written if reference.pin not in current})
     if changed:
-        message = f"restoring an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
+        message = (
+            "restoring an earlier revision does not restore earlier secrets, so the current value stays for "
+            f"{wording.listing(changed)}"
+        )
         hint = "to restore a value, read it with `tiercast secret get --version` and set it again"
         yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
 
@@ -218,9 +207,7 @@ def _newer_version_warnings(
 def _is_in_environment(placed: expansion.PlacedRole, key: str) -> bool:
     variables = placed.params.get("environment")
     texts = variables.values() if isinstance(variables, dict) else ()
-    is_inserted = any(
-        f"{{{kind}:{key}}}" in str(text) for text in texts for kind in secret_references.INSERTED
-    )
+    is_inserted = any(f"{{{kind}:{key}}}" in str(text) for text in texts for kind in secret_references.INSERTED)
     return is_inserted or bool(placed.params[secret_references.PARAMETER][key].get("environment"))
 
 
@@ -237,19 +224,13 @@ def _finding(
     return findings.Finding(rule=RULE, severity="error", path=path, message=message, hint=hint)
 
 
-def root_access_warnings(
-    before: expansion.Expanded, document: model.Document
-) -> tuple[transition.RuleWarning, ...]:
+def root_access_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.RuleWarning, ...]:
     """Warn if the change gives a program that may run as root new access to private keys or to the secrets of other
     roles.
     """
-    if not any(map(_may_be_root, document.templates.values())) and not any(
-        map(_may_be_root, document.roles.values())
-    ):
+    if not any(map(_may_be_root, document.templates.values())) and not any(map(_may_be_root, document.roles.values())):
         return ()
-    exposed = sorted(
-        set(_root_readable_secrets(expansion.expand(document))) - set(_root_readable_secrets(before))
-    )
+    exposed = sorted(set(_root_readable_secrets(expansion.expand(document))) - set(_root_readable_secrets(before)))
     warnings = []
     for subject in dict.fromkeys(subject for subject, _name in exposed):
         programs = wording.listing(name for other, name in exposed if other == subject)

@@ -1,4 +1,6 @@
-"""Finds the revisions that have edited an application's section of the source, and the release that a rollback undoes."""
+"""Finds the revisions that have edited an application's section of the source, and the release that a
+rollback undoes.
+"""
 
 import anyio.to_thread
 
@@ -41,7 +43,9 @@ async def recompiled_applications(ctx: context.RequestContext, old: int, new: in
 
 
 async def edits_other_sections(ctx: context.RequestContext, revision: int, application: str) -> bool:
-    """Return whether a revision changes more than an application's section, or can no longer be compared with its parent."""
+    """Return whether a revision changes more than an application's section, or can no longer be compared with its
+    parent.
+    """
     parent = rollout_history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
     return not parent or bool(await edited_sections(ctx, parent, revision) - {application})
 
@@ -54,14 +58,12 @@ async def may_edit_other_sections(ctx: context.RequestContext, revision: int, ap
         return True
     entries = ctx.state.rollouts.values()
     is_of_team = any(one.is_of_team and one.version.revision == revision for one in entries)
-    return not (
-        is_of_team or await have_sources(ctx, rollout_history.previous_revision(ctx, revision), revision)
-    )
+    return not (is_of_team or await have_sources(ctx, rollout_history.previous_revision(ctx, revision), revision))
 
 
 async def staged_release_to_undo(ctx: context.RequestContext, application: str) -> tuple[str, Record] | None:
-    """Return the track and the record of an application's last release, if that release is still staged. The rollback of
-    the application then withdraws the release, and leaves the active revision as it is.
+    """Return the track and the record of an application's last release, if that release is still staged. The rollback
+    of the application then withdraws the release, and leaves the active revision as it is.
     """
     staged = [
         (track, record)
@@ -75,8 +77,8 @@ async def staged_release_to_undo(ctx: context.RequestContext, application: str) 
 
 
 async def _is_release_of(ctx: context.RequestContext, record: Record, application: str) -> bool:
-    """Return whether a staged rollout releases something that a rollback can restore, unlike a rotation or an upgrade. A
-    joint release belongs to an application only if it edits the application's section.
+    """Return whether a staged rollout releases something that a rollback can restore, unlike a rotation or an upgrade.
+    A joint release belongs to an application only if it edits the application's section.
     """
     if application not in (record.applications or (application,)):
         return False
@@ -118,12 +120,15 @@ async def _has_been_passed(ctx: context.RequestContext, record: Record, applicat
 
 
 class _SectionComparisons(dict[tuple[names.Version, str, int], bool]):
-    """Caches `_section_changes_nothing` for the active revision, because every request for an application's history needs it."""
+    """Caches `_section_changes_nothing` for the active revision, because every request for an application's history
+    needs it.
+    """
 
 
 async def _section_changes_nothing(ctx: context.RequestContext, application: str, revision: int) -> bool:
-    """Return whether the active source is known to compile to the same document with an application's section from another
-    revision. Comparing the two revisions is not enough, because a new branch or a rotation alters the application's roles too.
+    """Return whether the active source is known to compile to the same document with an application's section from
+    another revision. Comparing the two revisions is not enough, because a new branch or a rotation alters the
+    application's roles too.
     """
     cache, key = ctx.component(_SectionComparisons), (ctx.state.version, application, revision)
     if key in cache:
@@ -134,13 +139,9 @@ async def _section_changes_nothing(ctx: context.RequestContext, application: str
         return False
     old, new = (tuple((file.name, file.text) for file in texts) for texts in (earlier, current))
     try:
-        restored = await anyio.to_thread.run_sync(
-            application_sections.with_sections, new, old, (application,)
-        )
+        restored = await anyio.to_thread.run_sync(application_sections.with_sections, new, old, (application,))
         first, second = [
-            await document_source.prepare_document(
-                ctx, base.Source(files=tuple(base.File(*one) for one in files))
-            )
+            await document_source.prepare_document(ctx, base.Source(files=tuple(base.File(*one) for one in files)))
             for files in (new, restored)
         ]
     except errors.TiercastError:  # the rollback itself reports the error
@@ -151,11 +152,9 @@ async def _section_changes_nothing(ctx: context.RequestContext, application: str
     return cache[key]
 
 
-async def files_with_section(
-    ctx: context.RequestContext, application: str, revision: int
-) -> kept_source.Texts:
-    """Return the files of a revision. If a recovery has lost them, return the source of the first later revision in which
-    the application is the same, or nothing if there is no such revision.
+async def files_with_section(ctx: context.RequestContext, application: str, revision: int) -> kept_source.Texts:
+    """Return the files of a revision. If a recovery has lost them, return the source of the first later revision in
+    which the application is the same, or nothing if there is no such revision.
     """
     if files := await kept_source.files_of_revision(ctx, revision):
         return files
@@ -164,9 +163,7 @@ async def files_with_section(
         if later <= revision or not {revision, later} <= ctx.state.records.keys():
             continue
         files = await kept_source.files_of_revision(ctx, later)
-        if kept_source.is_source(files) and application not in await recompiled_applications(
-            ctx, revision, later
-        ):
+        if kept_source.is_source(files) and application not in await recompiled_applications(ctx, revision, later):
             return files
     return ()
 
@@ -224,12 +221,9 @@ async def _check_last_release(ctx: context.RequestContext, application: str) -> 
         parent = rollout_history.previous_revision(ctx, revision) if revision in ctx.state.records else 0
         if not parent or application in (edited := await edited_sections(ctx, parent, revision)):
             return
-        if (
-            applications.DEFAULT in edited
-            and entry.applications == (application,)
-            and not entry.keeps_versions
-        ):
+        if applications.DEFAULT in edited and entry.applications == (application,) and not entry.keeps_versions:
             raise errors.RefusedError(
-                f"revision {release_names.name_of(ctx, revision)} has changed {application} outside its section, so --app cannot undo it",
+                f"revision {release_names.name_of(ctx, revision)} has changed {application} outside its section, so "
+                "--app cannot undo it",
                 hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
             )

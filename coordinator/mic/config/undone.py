@@ -48,9 +48,7 @@ async def warnings(
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
         return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest, document.texts)
-    return await plan.compute_cached(
-        ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference)
-    )
+    return await plan.compute_cached(ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference))
 
 
 async def _warnings(
@@ -87,11 +85,7 @@ async def _warnings(
 async def declared_templates(texts: kept_source.Texts) -> frozenset[str]:
     """Return the role templates of a source, including those that the compiler omits."""
     files = [(file.name, file.text) for file in texts] if kept_source.is_source(texts) else []
-    return (
-        await anyio.to_thread.run_sync(application_sections.declared_templates, files)
-        if files
-        else frozenset()
-    )
+    return await anyio.to_thread.run_sync(application_sections.declared_templates, files) if files else frozenset()
 
 
 async def _adds_template(ctx: context.RequestContext, parent: int, number: int, templates: set[str]) -> bool:
@@ -117,9 +111,7 @@ def _revisions(ctx: context.RequestContext, application: str) -> Iterator[int]:
         "",
         applications.DEFAULT,
     }:  # the shared part can change the roles of any application
-        yield from (
-            entry.version.revision for entry in tracks.history_of_applications(ctx.root.state, (application,))
-        )
+        yield from (entry.version.revision for entry in tracks.history_of_applications(ctx.root.state, (application,)))
         return
     number = ctx.state.version.revision
     while number in ctx.state.records:
@@ -160,15 +152,11 @@ async def _find_undone_changes(
     return by_revision
 
 
-async def _has_same_files_as_parent(
-    ctx: context.RequestContext, number: int, parent: int, application: str
-) -> bool:
+async def _has_same_files_as_parent(ctx: context.RequestContext, number: int, parent: int, application: str) -> bool:
     if application:
         return application not in await section_history.edited_sections(ctx, parent, number)
     files = await kept_source.files_of_revision(ctx, number)
-    return bool(files) and not kept_source.contents_differ(
-        await kept_source.files_of_revision(ctx, parent), files
-    )
+    return bool(files) and not kept_source.contents_differ(await kept_source.files_of_revision(ctx, parent), files)
 
 
 def _add_revision(
@@ -183,11 +171,7 @@ def _add_revision(
     before, after, active, target = bodies
     changes = undone.find_undone_paths(before, after, active, target)
     replaced = [place for newer in by_revision.values() for place in newer.replaced]
-    if (
-        not changes.undone
-        and not changes.replaced
-        and not undone.change_touches_paths(before, after, replaced)
-    ):
+    if not changes.undone and not changes.replaced and not undone.change_touches_paths(before, after, replaced):
         return by_revision
     restored = undone.paths_reset_to_older(before, active, target, replaced) if replaced else frozenset()
     return {newer: _mark_undone(known, restored) for newer, known in by_revision.items()} | {number: changes}
@@ -208,8 +192,6 @@ def _build_warning(
     listed = wording.listing(map(undone.format_path, places), NAMED)
     name = release_names.name_of(ctx, number)
     subject = f"the change of revision {name} by {record.author}{suffix}"
-    if (
-        record.author == context.COORDINATOR
-    ):  # its message is a failure's cause, or describes a migration's step
+    if record.author == context.COORDINATOR:  # its message is a failure's cause, or describes a migration's step
         subject = f"the automatic change of revision {name}"
     return transition.RuleWarning(RULE, f"{subject} would be undone: {listed}")

@@ -45,9 +45,7 @@ class _ClosingResponse(aiohttp.ClientResponse):
         if connection.protocol is not None and (closing := connection.protocol.closed) is not None:
             ended = self._ended = anyio.Event()
             self._abort_transport = None if connection.transport is None else connection.transport.abort
-            closing.add_done_callback(
-                lambda done: done.cancelled() or done.exception()
-            )  # an error is ignored
+            closing.add_done_callback(lambda done: done.cancelled() or done.exception())  # an error is ignored
             closing.add_done_callback(lambda _done: ended.set())
         try:
             return await super().start(connection)
@@ -100,15 +98,11 @@ async def request(
             ) as response,
         ):
             content = b""
-            while len(content) < read_bytes and (
-                part := await response.content.read(read_bytes - len(content))
-            ):
+            while len(content) < read_bytes and (part := await response.content.read(read_bytes - len(content))):
                 content += part
             return Response(response.status, response.headers, content)
     except aiohttp.ClientHttpProxyError as error:
-        raise connections.ServiceRequestError(
-            f"the proxy responded with HTTP status {error.status}"
-        ) from None
+        raise connections.ServiceRequestError(f"the proxy responded with HTTP status {error.status}") from None
     except aiohttp.ClientProxyConnectionError as error:
         cause = connections.translate_error(error.os_error).cause
         raise connections.ServiceRequestError(f"the proxy cannot be reached: {cause}") from None

@@ -74,15 +74,11 @@ def _changes_not_deferrable(ctx: context.RequestContext, difference: diff.Differ
 def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:
     """Return the sites that have a freeze of their own."""
     return frozenset(
-        hold.site
-        for hold in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
-        if hold.site
+        hold.site for hold in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if hold.site
     )
 
 
-def rejection_reason(
-    ctx: context.RequestContext, difference: diff.Difference, document: model.Document
-) -> str:
+def rejection_reason(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:
     """Return why a freeze forbids the change, or an empty string if none does."""
     return _find_blocking_freeze(ctx, difference, document)[0]
 
@@ -117,9 +113,7 @@ def affected_by_site(
 ) -> dict[names.SiteName | None, list[str]]:
     """Return what a change affects at each site. The key None stands for all sites."""
     result: dict[names.SiteName | None, list[str]] = {}
-    for site, description in _affected_items(
-        difference, (topology.site_by_server(old), topology.site_by_server(new))
-    ):
+    for site, description in _affected_items(difference, (topology.site_by_server(old), topology.site_by_server(new))):
         items = result.setdefault(site, [])
         if description not in items:
             items.append(description)

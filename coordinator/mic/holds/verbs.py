@@ -50,14 +50,10 @@ async def begin_maintenance(
         until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         subjects = _resolve_names(ctx, request.names)
         new = [
-            records.Hold(
-                holds.MAINTENANCE, server, site, until, ctx.clock.wall(), caller.name, message=message
-            )
+            records.Hold(holds.MAINTENANCE, server, site, until, ctx.clock.wall(), caller.name, message=message)
             for server, site in subjects
         ]
-        await _commit(
-            ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.format_hold(new[0])}"
-        )
+        await _commit(ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.format_hold(new[0])}")
     return apitypes_holds.Holds(holds_in_force(ctx))
 
 
@@ -75,9 +71,7 @@ async def end_maintenance(
         }
         subjects = [_find_in_maintenance(name, current) for name in dict.fromkeys(request.names)]
         if not subjects:
-            raise errors.UsageError(
-                "the request names no server or site", hint="name at least one server or site"
-            )
+            raise errors.UsageError("the request names no server or site", hint="name at least one server or site")
         ended = [(holds.MAINTENANCE, *subject) for subject in subjects]
         await _commit(ctx, caller, (), f"maintenance of {_format_subjects(subjects)} ended", ended)
     return apitypes_holds.Holds(holds_in_force(ctx))
@@ -87,9 +81,7 @@ def _find_in_maintenance(name: str, current: Iterable[_Subject]) -> _Subject:
     """Find the server or site with this name among those that are in maintenance, or raise `NotFoundError`. The
     document is not consulted, because it may no longer list the name.
     """
-    subjects = {
-        word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)
-    }
+    subjects = {word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)}
     matches = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
     if not matches:
         known = [item[0] or item[1] for item in subjects.values()]
@@ -128,9 +120,7 @@ def _resolve_names(ctx: context.RequestContext, words: Iterable[str]) -> list[_S
             raise errors.NotFoundError(f"there is no {kind_text} {name[:64]}", hint=hint)
         result.append((name, "") if matches[0] == "server" else ("", name))
     if not result:
-        raise errors.UsageError(
-            "the request names no server or site", hint="name at least one server or site"
-        )
+        raise errors.UsageError("the request names no server or site", hint="name at least one server or site")
     return result
 
 
@@ -162,9 +152,7 @@ async def freeze(
             records.Hold(holds.FREEZE, "", site, until, ctx.clock.wall(), caller.name, message=message)
             for site in sites or ("",)
         ]
-        await _commit(
-            ctx, caller, new, f"{_describe_freeze_scope(request.site)} frozen {holds.format_hold(new[0])}"
-        )
+        await _commit(ctx, caller, new, f"{_describe_freeze_scope(request.site)} frozen {holds.format_hold(new[0])}")
     return apitypes_holds.Holds(
         holds_in_force(ctx), tuple(site for site in _offline_sites(ctx) if site in (sites or (site,)))
     )
@@ -173,9 +161,7 @@ async def freeze(
 def _offline_sites(ctx: context.RequestContext) -> list[str]:
     view = ctx.convergence
     offline = (
-        server
-        for server in view.targets
-        if not view.facts[server].links and health.has_ever_connected(ctx, server)
+        server for server in view.targets if not view.facts[server].links and health.has_ever_connected(ctx, server)
     )
     return sorted({view.targets[server].site for server in offline})
 
@@ -195,9 +181,7 @@ async def thaw(
                 if sites
                 else "run `tiercast freeze` to see the current freezes"
             )
-            raise errors.NotFoundError(
-                f"{_describe_freeze_scope(not_frozen[0][:64])} is not frozen", hint=hint
-            )
+            raise errors.NotFoundError(f"{_describe_freeze_scope(not_frozen[0][:64])} is not frozen", hint=hint)
         await _commit(
             ctx,
             caller,
@@ -262,7 +246,8 @@ def _validate_end_and_reason(
         raise errors.UsageError(f"the end time is more than {limits.HOLD_S / 86400:.0f} days away")
     if len(message) > limits.NOTE_CHARACTERS or not message.isprintable():
         raise errors.UsageError(
-            f"the reason is too long or contains unprintable characters: it must be one line of at most {limits.NOTE_CHARACTERS} characters"
+            "the reason is too long or contains unprintable characters: it must be one line of at most "
+            f"{limits.NOTE_CHARACTERS} characters"
         )
     return end, message
 
@@ -283,14 +268,8 @@ async def _commit(
     current = holds.unexpired_holds(ctx.state.holds, ctx.clock.wall())
     remaining = (*(item for item in current if item.subject not in replaced), *added)
     if len(remaining) > limits.HOLDS:
-        raise errors.NoSpaceError(
-            f"too many maintenance periods and freezes: {len(remaining)} (limit {limits.HOLDS})"
-        )
-    put = (
-        commands.put(keys.HOLDS, msgspec.msgpack.encode(remaining))
-        if remaining
-        else commands.delete(keys.HOLDS)
-    )
+        raise errors.NoSpaceError(f"too many maintenance periods and freezes: {len(remaining)} (limit {limits.HOLDS})")
+    put = commands.put(keys.HOLDS, msgspec.msgpack.encode(remaining)) if remaining else commands.delete(keys.HOLDS)
     after = msgspec.structs.replace(ctx.state, holds=remaining)
     operations = [put, *await _record_ended_freezes(ctx, (one for one in current if one.subject in replaced))]
     if (target := _target_with_freezes(ctx, remaining)) is not None:
@@ -303,9 +282,7 @@ async def _commit(
     await change_events.commit(ctx, change, tuple(_event(ctx, by, *item) for item in announcements))
 
 
-def _target_with_freezes(
-    ctx: context.RequestContext, remaining: Iterable[records.Hold]
-) -> mirror.SignedTarget | None:
+def _target_with_freezes(ctx: context.RequestContext, remaining: Iterable[records.Hold]) -> mirror.SignedTarget | None:
     """Return a target that lists the freezes among `remaining`, or None if they have not changed. The sites keep the
     target, so a freeze outlasts the loss of the store.
     """
@@ -314,9 +291,7 @@ def _target_with_freezes(
     listed, current = holds.freezes_for_target(remaining, wall), content.target.content
     if listed == holds.freezes_for_target(ctx.state.holds, wall):
         return None
-    target = msgspec.structs.replace(
-        current, seq=current.seq + 1, term=ctx.require_writable().term, freezes=listed
-    )
+    target = msgspec.structs.replace(current, seq=current.seq + 1, term=ctx.require_writable().term, freezes=listed)
     return signed_revision.sign_target(ctx.signer, target, content.record)
 
 
@@ -334,9 +309,7 @@ def _describe_end(kind: str, server: str, site: str) -> str:
     )
 
 
-def _event(
-    ctx: context.RequestContext, author: str, subject: tuple[str, str, str], reason: str
-) -> records.Event:
+def _event(ctx: context.RequestContext, author: str, subject: tuple[str, str, str], reason: str) -> records.Event:
     _, server, site = subject
     known = topology.site_by_server(ctx.state.document) if server else {}
     site = site or known.get(names.ServerName(server), "")

@@ -58,11 +58,7 @@ class _Collector:
         for job in {job.server: job for job in jobs}.values():
             ack = servers.last_server_ack(ctx, job)
             connection = ack and (ack.epoch, tuple(ctx.convergence.facts[job.server_id].links))
-            if (
-                ack is not None
-                and len(due) < MAX_POLLS_PER_TICK
-                and table.is_due(job.server, connection, now)
-            ):
+            if ack is not None and len(due) < MAX_POLLS_PER_TICK and table.is_due(job.server, connection, now):
                 table.record_poll(job.server, connection, now)
                 due.append(job)
         if due:
@@ -88,9 +84,7 @@ class _Collector:
         ctx, table = self._ctx, servers.cached_table(self._ctx)
         async with ctx.write_lock:
             first = itertools.chain((server for server, _role, _run in table.pending_events), table.unsaved)
-            reports = {
-                server: table.reports.get(server, {}) for server in itertools.islice(first, SAVED_AT_ONCE)
-            }
+            reports = {server: table.reports.get(server, {}) for server in itertools.islice(first, SAVED_AT_ONCE)}
             new_runs = [item for item in table.pending_events if item[0] in reports]
             operations = [
                 commands.put(job_table.REPORTS + server.encode(), msgspec.msgpack.encode(jobs))

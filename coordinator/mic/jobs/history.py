@@ -33,9 +33,7 @@ async def get_job_history(
     return jobs.JobHistory(placed.name, runs)
 
 
-async def newest_first(
-    ctx: context.RequestContext, role: str, server: names.ServerName | None
-) -> job_history.Runs:
+async def newest_first(ctx: context.RequestContext, role: str, server: names.ServerName | None) -> job_history.Runs:
     """Return the history of a job, beginning with the run that was in progress at the server's last report."""
     table = await servers.load_table(ctx)
     unsaved = table.new_runs.get(role, ())
@@ -72,9 +70,7 @@ async def save(ctx: context.RequestContext) -> None:
                 if (merged := job_history.merge_runs(stored, runs)) != stored:
                     changed[_key(ctx, role)] = merged
             if changed:
-                operations = (
-                    commands.put(key, msgspec.msgpack.encode(runs)) for key, runs in changed.items()
-                )
+                operations = (commands.put(key, msgspec.msgpack.encode(runs)) for key, runs in changed.items())
                 await ctx.commit(context.Change(tuple(operations), ctx.state))
             for role, runs in taken.items():
                 if new_runs[role] is runs:

@@ -17,9 +17,7 @@ PAGE = 1_000
 REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
 
 
-async def list_jobs(
-    ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs
-) -> jobs.JobsView:
+async def list_jobs(ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs) -> jobs.JobsView:
     """Return a page of jobs, sorted by site, server and name. The connected servers are first asked for the current
     state of these jobs. Raises `NotFoundError` if a selector names an unknown label or template.
     """
@@ -92,9 +90,7 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.Queue
         skipped=status.skipped,
         queued_until=queued[-1].until if queued else 0.0,
         queued=queued,
-        parameters={
-            name: None if one.default is None else str(one.default) for name, one in declared.items()
-        },
+        parameters={name: None if one.default is None else str(one.default) for name, one in declared.items()},
     )
 
 
@@ -120,9 +116,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         return
     successes: dict[object, float] = {}
     for job, status in reported.items():
-        successes[_shared_task_key(ctx, job)] = max(
-            successes.get(_shared_task_key(ctx, job), 0.0), status.last_success
-        )
+        successes[_shared_task_key(ctx, job)] = max(successes.get(_shared_task_key(ctx, job), 0.0), status.last_success)
     known = [
         (
             {"site": str(job.site), "role": str(job.role)},

@@ -29,17 +29,12 @@ async def record_reports(
     """
     table = await servers.load_table(ctx)
     for server, report in reports.items():
-        jobs = {
-            role: _newer_status(table.status(server, role), status) for role, status in report.jobs.items()
-        }
+        jobs = {role: _newer_status(table.status(server, role), status) for role, status in report.jobs.items()}
         servers.record_report(ctx, server, msgspec.structs.replace(report, jobs=jobs))
     await history.save(ctx)
     return tuple(
         sorted(
-            role
-            for server in reports
-            for role, status in table.reports.get(server, {}).items()
-            if status.has_failed
+            role for server in reports for role, status in table.reports.get(server, {}).items() if status.has_failed
         )
     )
 

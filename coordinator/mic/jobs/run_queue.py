@@ -88,9 +88,7 @@ def _deliver_run(
     async def send() -> None:
         startable = await _startable_jobs(ctx, queued, due)
         keys = {job: (queued.run, job.role) for job in due}
-        waiting = [
-            job for job in due if keys[job] in deliveries.next_attempt
-        ]  # not cancelled in the meantime
+        waiting = [job for job in due if keys[job] in deliveries.next_attempt]  # not cancelled in the meantime
         allowed = [job for job in waiting if job in startable]
         reason = f"{queued.author} may no longer start it"
         deliveries.denied |= {keys[job]: reason for job in waiting if job not in allowed}
@@ -113,9 +111,7 @@ def _has_active_revision(ctx: context.RequestContext, job: servers.Job) -> bool:
     queued run waits for this, because the job must run with the active revision's parameters.
     """
     ack = servers.last_server_ack(ctx, job)
-    ack = ack and by_application.ack_for_applications(
-        ack, (applications.of_role(ctx.state.document, job.role),)
-    )
+    ack = ack and by_application.ack_for_applications(ack, (applications.of_role(ctx.state.document, job.role),))
     if ack is None or ack.version < ctx.state.version:
         return False
     return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK
@@ -168,9 +164,7 @@ def _dequeue_outcomes(
     return outcomes
 
 
-async def cancel(
-    ctx: context.RequestContext, caller: context.Caller, request: jobs.CancelRuns
-) -> jobs.RunsView:
+async def cancel(ctx: context.RequestContext, caller: context.Caller, request: jobs.CancelRuns) -> jobs.RunsView:
     """Remove the queued runs of the given jobs, and return those runs. Raises `NotFoundError` for an unknown role."""
     sites = {name: role_lookup.role(ctx, caller, name).site or "" for name in request.roles}
     queue, deliveries = (await servers.load_table(ctx)).queue, ctx.component(_Deliveries)

@@ -40,9 +40,7 @@ _NO_RESULT = {
 }
 
 
-async def start(
-    ctx: context.RequestContext, caller: context.Caller, request: jobs.StartRuns
-) -> jobs.RunsView:
+async def start(ctx: context.RequestContext, caller: context.Caller, request: jobs.StartRuns) -> jobs.RunsView:
     """Tell the servers to run each job once. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
     role is not a job that can run or the parameters do not fit a job. In both cases, no job is started.
     """
@@ -86,9 +84,7 @@ def _start_result_state(failure: server_requests.Failure | None) -> tuple[str, s
     return jobs.REJECTED, _REJECTIONS.get(failure.code, f"the server rejected the request ({failure.code})")
 
 
-def _resolve_jobs(
-    ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]
-) -> list[servers.Job]:
+def _resolve_jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]) -> list[servers.Job]:
     roles = [role_lookup.role(ctx, caller, name) for name in dict.fromkeys(names)]
     selected = servers.placed_jobs(ctx, roles)
     runnable = {job.role for job in selected}
@@ -123,7 +119,10 @@ async def _audit_run_request(
             hint="omit --when-back, or wait until earlier requests have expired",
         )
     waiting = f", waiting up to {when_back_s:.0f} s for offline servers" if when_back_s else ""
-    detail = f"run {run} of {wording.count(len(selected), 'job')}{waiting}: {wording.listing((job.role for job in selected), 12)}"
+    detail = (
+        f"run {run} of {wording.count(len(selected), 'job')}{waiting}: "
+        f"{wording.listing((job.role for job in selected), 12)}"
+    )
     if request.parameters:
         values = job_messages.shorten_parameters(request.parameters)
         detail += f", with {', '.join(f'{name}={value!r}' for name, value in values.items())}"
@@ -131,9 +130,7 @@ async def _audit_run_request(
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
 
 
-async def results(
-    ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadRuns
-) -> jobs.RunsView:
+async def results(ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadRuns) -> jobs.RunsView:
     """Ask the servers for the current state and the output of the given job runs. Raises `NotFoundError` for an
     unknown role, and `RefusedError` if a role is not a job that can run.
     """
@@ -150,14 +147,10 @@ async def results(
     return jobs.RunsView(tuple(_view(job, request.runs[job.role], responses[job]) for job in selected))
 
 
-def _view(
-    job: servers.Job, run_id: str, result: job_messages.Result | server_requests.Failure
-) -> jobs.RunView:
+def _view(job: servers.Job, run_id: str, result: job_messages.Result | server_requests.Failure) -> jobs.RunView:
     identity = (job.role, job.server, job.site, run_id)
     if isinstance(result, server_requests.Failure):
-        return jobs.RunView(
-            *identity, jobs.UNKNOWN, _NO_RESULT.get(result.code, "the server did not respond")
-        )
+        return jobs.RunView(*identity, jobs.UNKNOWN, _NO_RESULT.get(result.code, "the server did not respond"))
     run = result.run
     if run is None:
         return jobs.RunView(*identity, job_messages.WAITING)

@@ -27,9 +27,7 @@ class Job(msgspec.Struct, frozen=True):
     schedule: str
 
 
-def placed_jobs(
-    ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None
-) -> list[Job]:
+def placed_jobs(ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None) -> list[Job]:
     """Return the roles that are enabled jobs and are placed on a server. By default, all roles are considered."""
     job_type = references.builtin_job_type_name(ctx.catalogue)
     roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
@@ -82,9 +80,7 @@ def record_report(ctx: context.RequestContext, server: names.ServerName, report:
     """Record a server's report. A server may report only the jobs that the document places on it."""
     declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
     statuses = {role: status for role, status in report.jobs.items() if role in declared}
-    cached_table(ctx).record_report(
-        server, msgspec.structs.replace(report, jobs=statuses), ctx.clock.monotonic()
-    )
+    cached_table(ctx).record_report(server, msgspec.structs.replace(report, jobs=statuses), ctx.clock.monotonic())
 
 
 async def start(
@@ -99,9 +95,7 @@ async def start(
         if parameters and (state := ctx.servers.ack(job.server_id)) and state.speaks < PARAMETERS_SINCE
     }
     order = functools.partial(orders.JobOrder, run=run, parameters=dict(parameters))
-    targets = {
-        job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs if job not in too_old
-    }
+    targets = {job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs if job not in too_old}
     failures = await ctx.servers.call_each(operations.JOB_START, targets, within_s)
     for job in jobs:
         cached_table(ctx).schedule_early_poll(job.server, ctx.clock.monotonic())

@@ -46,9 +46,7 @@ class AckKeys:
             if old is None:
                 events.append(port.Event(port.KeyValue(key, value, revision, revision, 1)))
             elif old.value != value:
-                events.append(
-                    port.Event(port.KeyValue(key, value, old.create_revision, revision, old.version + 1))
-                )
+                events.append(port.Event(port.KeyValue(key, value, old.create_revision, revision, old.version + 1)))
         for event in events:
             keys = keys.remove(event.item.key) if event.deleted else keys.put(event.item.key, event.item)
         self.revision = revision

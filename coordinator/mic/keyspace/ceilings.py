@@ -38,11 +38,11 @@ class Ceiling:
         self._error = error
 
     def acquire(self, account: str) -> None:
-        """Count one more for the account, until `release`. Raises the ceiling's error if the account is at its limit."""
+        """Count one more for the account, until `release`. Raises the ceiling's error if the account is at
+        its limit.
+        """
         if self.by_account[account] >= self.limit:
-            raise self._error(
-                f"too many {self.noun} for the account {account} (limit {self.limit})", hint=self._hint
-            )
+            raise self._error(f"too many {self.noun} for the account {account} (limit {self.limit})", hint=self._hint)
         self.by_account[account] += 1
 
     def release(self, account: str) -> None:
@@ -159,9 +159,7 @@ class Ceilings:
         self.waits = Ceiling(
             "waiting requests", limits.WAITING_REQUESTS, "send the request without waiting", errors.BusyError
         )
-        self.streams = Ceiling(
-            "etcd streams", limits.KV_ETCD_ACCOUNT_STREAMS, "use several accounts", errors.BusyError
-        )
+        self.streams = Ceiling("etcd streams", limits.KV_ETCD_ACCOUNT_STREAMS, "use several accounts", errors.BusyError)
         self.leases = Leases()
         self.responses = ResponsePace()
 

@@ -31,10 +31,6 @@ class Compactions:
         cancel the watches of another program.
         """
         return max(
-            (
-                revision
-                for compacted_prefix, revision in self._revisions.items()
-                if prefix.startswith(compacted_prefix)
-            ),
+            (revision for compacted_prefix, revision in self._revisions.items() if prefix.startswith(compacted_prefix)),
             default=0,
         )

@@ -18,8 +18,8 @@ from coordinator.support import redaction
 AREA = "kv"
 STATUS_AREA = base.Verb.STATUS.partition(".")[0]
 SHOWN = (b"/config/", b"/rollouts/", b"/seen/", b"/audit/", b"/members/")
-"""The prefixes of system keys that administrators can read. `/private/` is excluded, and so is `/domains/`, which holds the
-hashes of tokens and passwords.
+"""The prefixes of system keys that administrators can read. `/private/` is excluded, and so is `/domains/`, which holds
+the hashes of tokens and passwords.
 """
 
 
@@ -79,7 +79,10 @@ class Rights:
         elif not key.startswith(SHOWN):
             raise errors.NotAllowedError(
                 f"keys under {format_key(key)!r} cannot be read",
-                hint=f"you can read keys under /kv/ and /acks/; administrators can also read {', '.join(data.decode() for data in SHOWN)}",
+                hint=(
+                    "you can read keys under /kv/ and /acks/; administrators can also read "
+                    f"{', '.join(data.decode() for data in SHOWN)}"
+                ),
             )
         elif not self._of_master or self._person.rank < accounts.Rank.ADMINISTRATOR:
             raise errors.NotAllowedError(
@@ -113,15 +116,15 @@ class Rights:
         allowed = {
             prefix
             for prefix in candidates
-            if prefix.startswith(root)
-            and scopes.can_access_key(self._person.scopes, AREA, prefix, writes=writes)
+            if prefix.startswith(root) and scopes.can_access_key(self._person.scopes, AREA, prefix, writes=writes)
         }
         return tuple(sorted(prefix for prefix in allowed if not prefix.startswith(tuple(allowed - {prefix}))))
 
     def _check_domain_and_scopes(self, key: bytes, *, writes: bool) -> None:
         if not self._of_master and not key.startswith(own := of_domain(self._person.domain)):
             raise errors.NotAllowedError(
-                f"access to {format_key(key)!r} is denied: accounts of domain {self._person.domain} can only use keys under {format_key(own)}"
+                f"access to {format_key(key)!r} is denied: accounts of domain {self._person.domain} can only use keys "
+                f"under {format_key(own)}"
             )
         self._check_scopes(key, writes=writes)
 
@@ -149,9 +152,7 @@ def decode_text(text: str, encoding: kv.Encoding) -> bytes:
             if isinstance(error, UnicodeError)
             else "the padding is missing or a character is invalid"
         )
-        raise errors.UsageError(
-            f"a key or value in the request is not {encoding or 'UTF-8'}: {reason}"
-        ) from None
+        raise errors.UsageError(f"a key or value in the request is not {encoding or 'UTF-8'}: {reason}") from None
 
 
 def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:
@@ -160,9 +161,7 @@ def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: b
     """
     data = b"" if keys_only else item.value
     try:
-        key, value = (
-            (_to_base64(item.key), _to_base64(data)) if encoding else (item.key.decode(), data.decode())
-        )
+        key, value = (_to_base64(item.key), _to_base64(data)) if encoding else (item.key.decode(), data.decode())
     except UnicodeDecodeError:
         key, value, encoding = _to_base64(item.key), _to_base64(data), "base64"
     return kv.Item(

@@ -137,8 +137,8 @@ class Usage:
             self._counted.set()
 
     async def wait_until_counted(self) -> None:
-        """Wait until the initial count of all keys, and that of a large change, is complete. Raises `NoCoordinatorError` if the count takes
-        too long.
+        """Wait until the initial count of all keys, and that of a large change, is complete. Raises
+        `NoCoordinatorError` if the count takes too long.
         """
         with anyio.move_on_after(COUNTED_S):
             await self._counted.wait()
@@ -183,13 +183,19 @@ class Usage:
         reserved_bytes = self._held_bytes
         if growth and self.size_bytes + reserved_bytes + growth > self.quota_bytes:
             raise errors.NoSpaceError(
-                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + reserved_bytes} of {self.quota_bytes} are in use",
-                hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
+                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and "
+                f"{self.size_bytes + reserved_bytes} of {self.quota_bytes} are in use",
+                hint=(
+                    "delete keys, or attach them to leases so that they expire; configuration changes are not affected"
+                ),
             )
         if new_keys and self.keys + new_keys > self.quota_keys:
             raise errors.NoSpaceError(
-                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit {self.quota_keys})",
-                hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
+                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit "
+                f"{self.quota_keys})",
+                hint=(
+                    "delete keys, or attach them to leases so that they expire; configuration changes are not affected"
+                ),
             )
         reservation = Reservation(added, growth)
         self._held.add(reservation)

@@ -14,13 +14,11 @@ from coordinator.store import commands
 
 
 def former_outboxes(templates: upward_keys.Templates, known: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the known outboxes that the document no longer lists. A report would overwrite the entries under its prefix,
-    so an outbox that overlaps one does not count.
+    """Return the known outboxes that the document no longer lists. A report would overwrite the entries under its
+    prefix, so an outbox that overlaps one does not count.
     """
     unlisted = (one for one in known if one not in templates.outbox)
-    return tuple(
-        one for one in unlisted if not any(upward_keys.overlap(one, other) for other in templates.report)
-    )
+    return tuple(one for one in unlisted if not any(upward_keys.overlap(one, other) for other in templates.report))
 
 
 class ServerKeys:
@@ -103,9 +101,7 @@ class ServerKeys:
         the reported keys of a server that the document no longer lists.
         """
         for operation in operations:
-            if isinstance(operation, commands.Put) and (
-                prefix := self._matcher.matching_prefix(operation.key)
-            ):
+            if isinstance(operation, commands.Put) and (prefix := self._matcher.matching_prefix(operation.key)):
                 raise errors.NotAllowedError(
                     f"the keys under {upward_keys.format_key(prefix)} can be written only by their server",
                     hint="run `tiercast kv put --local` or `tiercast kv send --local` on that server",

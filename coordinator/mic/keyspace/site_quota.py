@@ -34,10 +34,7 @@ class SiteQuota:
         site's limits.
         """
         grown = {
-            prefix
-            for key, added in growth.items()
-            if any(added)
-            for prefix in self._matcher.matching_prefixes(key)
+            prefix for key, added in growth.items() if any(added) for prefix in self._matcher.matching_prefixes(key)
         }
         if not grown:
             return
@@ -49,9 +46,7 @@ class SiteQuota:
                     used[prefix][1] += size_bytes
         for site, prefixes in self.sites.items():
             if not grown.isdisjoint(prefixes) and (excess := _excess(site, prefixes, used)):
-                raise errors.NoSpaceError(
-                    excess, hint="delete published keys, or use a key that is not published"
-                )
+                raise errors.NoSpaceError(excess, hint="delete published keys, or use a key that is not published")
 
     def totals(self) -> dict[names.SiteName, tuple[int, int]]:
         """Return the number and the size of the keys that are published to each site."""
@@ -73,5 +68,7 @@ def _excess(site: names.SiteName, prefixes: tuple[bytes, ...], used: Mapping[byt
     if keys > limits.PUBLISHED_KEYS:
         return f"too many keys would be published to site {site}: {keys} (limit {limits.PUBLISHED_KEYS})"
     if size_bytes > limits.PUBLISHED_BYTES:
-        return f"the keys published to site {site} would be too large: {size_bytes} bytes (limit {limits.PUBLISHED_BYTES})"
+        return (
+            f"the keys published to site {site} would be too large: {size_bytes} bytes (limit {limits.PUBLISHED_BYTES})"
+        )
     return ""

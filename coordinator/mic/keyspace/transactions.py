@@ -35,9 +35,7 @@ from coordinator.support import rate_limit
 T = TypeVar("T")
 
 TRIES = 8  # attempts for a transaction whose keys other clients change concurrently
-LOCAL_WRITES = (
-    256  # concurrent writes without request ids; a change of the configuration may have to wait for them
-)
+LOCAL_WRITES = 256  # concurrent writes without request ids; a change of the configuration may have to wait for them
 MARKER_TTL_S = request_records.TTL_S
 MARKER_RENEWED_S = request_records.LEASE_USED_S
 CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
@@ -120,9 +118,7 @@ class Keyspace:
         """
         if self.replica is None or self._clock.monotonic() - self._committed_at >= CONFIRMED_S:
             return None
-        return (
-            self.replica if self.store.level >= commands.GUARDED else None
-        )  # below, a revocation has no condition
+        return self.replica if self.store.level >= commands.GUARDED else None  # below, a revocation has no condition
 
     @property
     def server_keys(self) -> server_keys.ServerKeys:
@@ -138,9 +134,7 @@ class Keyspace:
         if templates != self._known_outboxes:
             self._known_outboxes, self._followed = templates, None
 
-    async def commit(
-        self, arguments: Branches, request: str = "", *, by_server: bool = False
-    ) -> port.TxnResult:
+    async def commit(self, arguments: Branches, request: str = "", *, by_server: bool = False) -> port.TxnResult:
         """Run a user's transaction. If `request`, the idempotency key, has been used before, return the earlier
         result instead.
 
@@ -289,9 +283,7 @@ class Keyspace:
                 (commands.read(keys.TERM),),
             )
             if other.succeeded:
-                return port.TxnResult(
-                    False, other.revision, _user_responses(other, request.failure), other.repeated
-                )
+                return port.TxnResult(False, other.revision, _user_responses(other, request.failure), other.repeated)
             if not other.repeated:
                 self._check_term(other.responses[0])
         raise errors.ConflictError(
@@ -353,9 +345,7 @@ class Keyspace:
                 if not self._leadership.left_s:
                     raise self._failure_error(doubtful=attempt > 0)
                 request = commands.RequestId(session, number, min(self._in_flight))
-                txn = commands.Txn(
-                    (self._leadership.guard, *compare), tuple(success), tuple(failure), request
-                )
+                txn = commands.Txn((self._leadership.guard, *compare), tuple(success), tuple(failure), request)
                 try:
                     return await self.store.commit(txn)
                 except errors.UnknownOutcomeError:
@@ -373,7 +363,10 @@ class Keyspace:
         if doubtful:
             return errors.UnknownOutcomeError(
                 "the store did not confirm whether the transaction was committed",
-                hint="read the keys to see whether they were written, or repeat the request with the same Idempotency-Key",
+                hint=(
+                    "read the keys to see whether they were written, or repeat the request with the same "
+                    "Idempotency-Key"
+                ),
             )
         return leadership.DeposedError(
             "this coordinator is no longer the leader",
@@ -423,9 +416,7 @@ def _negate(compare: commands.Compare, item: port.KeyValue | None) -> commands.C
     else:
         negated = compare
     is_valid = mvcc.evaluate_compare(item, negated)
-    return (
-        negated if is_valid else commands.compare_mod(compare.key, 0 if item is None else item.mod_revision)
-    )
+    return negated if is_valid else commands.compare_mod(compare.key, 0 if item is None else item.mod_revision)
 
 
 def _marker_is_absent(marker: request_records.Record | None) -> tuple[commands.Compare, ...]:
@@ -440,9 +431,7 @@ def _with_marker(
     return (*operations, *marker.operations(succeeded=succeeded))
 
 
-def _user_responses(
-    result: port.TxnResult, request: tuple[commands.Operation, ...]
-) -> tuple[port.Response, ...]:
+def _user_responses(result: port.TxnResult, request: tuple[commands.Operation, ...]) -> tuple[port.Response, ...]:
     """Return the responses to the user's operations, omitting the responses to operations that this module added."""
     return result.responses[: len(request)]
 

@@ -64,9 +64,7 @@ def _filter(ctx: context.RequestContext, caller: context.Caller) -> Callable[[po
 class Watch:
     """A watch on the keys under `/acks/`. It has the same interface as a watch on the store."""
 
-    def __init__(
-        self, ctx: context.RequestContext, caller: context.Caller, prefix: bytes, from_revision: int
-    ) -> None:
+    def __init__(self, ctx: context.RequestContext, caller: context.Caller, prefix: bytes, from_revision: int) -> None:
         self._ctx = ctx
         self._caller = caller
         self._prefix = prefix

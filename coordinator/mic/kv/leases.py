@@ -20,16 +20,15 @@ from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
 
 
-async def grant(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant
-) -> kv_types.Lease:
+async def grant(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant) -> kv_types.Lease:
     """Create a lease that expires `ttl_s` after its last renewal. Raises `UsageError` if the TTL is out of range,
     `NoSpaceError` if the account has too many leases, or the error of a failed commit.
     """
     access = _writer(ctx, caller)
     if not limits.KV_LEASE_MIN_S <= request.ttl_s <= limits.KV_LEASE_MAX_S:
         raise errors.UsageError(
-            f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and {limits.KV_LEASE_MAX_S / 86400:g} days)"
+            f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and "
+            f"{limits.KV_LEASE_MAX_S / 86400:g} days)"
         )
     counted = access.space.ceilings.leases
     with counted.hold(caller.name):
@@ -49,17 +48,13 @@ async def keep_alive(
     store.
     """
     access = _writer(ctx, caller)
-    record = _check_owner(
-        ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica)
-    )
+    record = _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
     await access.space.keep_alive(request.lease)
     access.space.renewed[request.lease] = ctx.clock.monotonic()
     return kv_types.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
 
 
-async def revoke(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.LeaseAsked
-) -> kv_types.Ended:
+async def revoke(ctx: context.RequestContext, caller: context.Caller, request: kv_types.LeaseAsked) -> kv_types.Ended:
     """Revoke a user's lease and delete its keys. Raises `NotFoundError` if the lease does not exist or has expired,
     or any error of the store.
     """
@@ -95,9 +90,7 @@ async def find(ctx: context.RequestContext, caller: context.Caller, lease: int) 
     return described if described is not None and _is_visible(ctx, caller, described) else None
 
 
-def _describe(
-    ctx: context.RequestContext, space: transactions.Keyspace, item: port.KeyValue
-) -> kv_types.Lease:
+def _describe(ctx: context.RequestContext, space: transactions.Keyspace, item: port.KeyValue) -> kv_types.Lease:
     lease, record = int(item.key[len(keys.KV_LEASES) :]), records.USER_LEASE.decode(item.value)
     now = ctx.clock.monotonic()
     left_s = max(0.0, record.ttl_s - (now - space.renewed.get(lease, now)))
@@ -117,9 +110,7 @@ def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.A
     """Return the caller's access to keys. Raises `NotAllowedError` if the caller may not write any key."""
     access = operations.Access(ctx, caller)
     prefixes = [
-        scope.prefix.encode()
-        for scope in caller.person.scopes
-        if scope.area == key_access.AREA and scope.writes
+        scope.prefix.encode() for scope in caller.person.scopes if scope.area == key_access.AREA and scope.writes
     ]
     domain = caller.person.domain
     own = keys.KV if domain in {ctx.master_domain, ""} else key_access.of_domain(domain)
@@ -131,9 +122,7 @@ def _scopes(caller: context.Caller) -> tuple[str, ...]:
     return tuple(map(str, caller.person.scopes))
 
 
-def _check_owner(
-    ctx: context.RequestContext, caller: context.Caller, record: records.UserLease
-) -> records.UserLease:
+def _check_owner(ctx: context.RequestContext, caller: context.Caller, record: records.UserLease) -> records.UserLease:
     """Return the lease's record. Raises `NotAllowedError` if the lease belongs to another user, unless the caller
     may write all keys.
     """
@@ -148,9 +137,7 @@ def _check_owner(
     return record
 
 
-async def _read_record(
-    store: port.Store, lease: int, replica: port.Replicated | None = None
-) -> records.UserLease:
+async def _read_record(store: port.Store, lease: int, replica: port.Replicated | None = None) -> records.UserLease:
     """Read a lease's record, which never changes. A caller whose next command fails for an ended lease may pass the
     local `replica`, which spares a round trip to a quorum.
     """

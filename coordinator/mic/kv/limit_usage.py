@@ -76,9 +76,7 @@ def measure_coordinator(ctx: context.RequestContext) -> Iterator[Usage]:
         account, records = next(iter(space.records.by_account(now).most_common(1)), ("", 0))
         yield Usage(ACCOUNT, "idempotency records", records, limits.KV_REPEATABLE, account)
         totals = space.usage.published.totals()
-        for column, (noun, limit) in enumerate(
-            (("keys", limits.PUBLISHED_KEYS), ("bytes", limits.PUBLISHED_BYTES))
-        ):
+        for column, (noun, limit) in enumerate((("keys", limits.PUBLISHED_KEYS), ("bytes", limits.PUBLISHED_BYTES))):
             amount, site = max(((total[column], site) for site, total in totals.items()), default=(0, ""))
             yield Usage(SITE, f"published {noun}", amount, limit, site)
         yield from _measure_server_keys(space.server_keys)

@@ -40,9 +40,7 @@ class ReadSpace(Protocol):
 class ReadAccess(abc.ABC):
     """Checks one key-value request against the caller's rate limit and permissions, and validates its key names."""
 
-    def __init__(
-        self, space: ReadSpace, caller: context.Caller, master_domain: str, clock: effects.Clock
-    ) -> None:
+    def __init__(self, space: ReadSpace, caller: context.Caller, master_domain: str, clock: effects.Clock) -> None:
         """Charge the request to the caller's rate limit. Raises `BusyError` if the limit is exceeded."""
         self.space = space
         self.rights = key_access.Rights(caller.person, master_domain)
@@ -66,14 +64,10 @@ class ReadAccess(abc.ABC):
         """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is
         invalid, and `NotAllowedError` if the caller may not access it.
         """
-        return self._check_permission(
-            key_access.full_key(key_access.decode_text(text, encoding)), writes=writes
-        )
+        return self._check_permission(key_access.full_key(key_access.decode_text(text, encoding)), writes=writes)
 
     def prefix(self, text: str, encoding: kv_types.Encoding, *, writes: bool) -> bytes:
-        return self._check_permission(
-            key_access.full_prefix(key_access.decode_text(text, encoding)), writes=writes
-        )
+        return self._check_permission(key_access.full_prefix(key_access.decode_text(text, encoding)), writes=writes)
 
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
         if writes:
@@ -83,9 +77,7 @@ class ReadAccess(abc.ABC):
         return key
 
     async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
-        return await self.space.store.scan(
-            query.prefix, limit=query.limit, revision=revision, after=query.after
-        )
+        return await self.space.store.scan(query.prefix, limit=query.limit, revision=revision, after=query.after)
 
     async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
         """Open a watch that starts at `revision`, or now if that is 0. Return the watch and its first revision."""
@@ -136,9 +128,7 @@ class Access(ReadAccess):
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
-async def get(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Range
-) -> kv_types.Ranged:
+async def get(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Range) -> kv_types.Ranged:
     """Read one key, or one page of the keys with a prefix. Raises `NotAllowedError` if the caller may not read the
     keys, `UsageError` for an invalid key, `ConflictError` if the requested revision was compacted, or any error of
     the store.
@@ -150,11 +140,7 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
     """Execute `get` on any coordinator."""
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
-    after = (
-        key_access.full_prefix(key_access.decode_text(request.after, request.encoding))
-        if request.after
-        else b""
-    )
+    after = key_access.full_prefix(key_access.decode_text(request.after, request.encoding)) if request.after else b""
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
     page = await access.scan(store_watch.ScanQuery(prefix, limit, after), request.revision)
     access.charge(len(page.items))
@@ -168,9 +154,7 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
 
 
 def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
-    return tuple(
-        key_access.to_api_item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items
-    )
+    return tuple(key_access.to_api_item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items)
 
 
 def _count_fitting(
@@ -187,9 +171,7 @@ def _count_fitting(
     return len(items)
 
 
-async def watch(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch
-) -> kv_types.Watched:
+async def watch(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch) -> kv_types.Watched:
     """Wait for a change of the watched key or prefix, and return its events. If nothing changes within `wait_s`
     seconds, return no events.
 
@@ -273,9 +255,7 @@ class Feed:
         self._space.ceilings.watches.release(self._access.holder)
 
 
-async def _watch_response(
-    events: Sequence[port.Event], revision: int, encoding: kv_types.Encoding
-) -> kv_types.Watched:
+async def _watch_response(events: Sequence[port.Event], revision: int, encoding: kv_types.Encoding) -> kv_types.Watched:
     """Build the response to a watch request. If there are too many events for one response, the list is cut between
     two transactions, and the client fetches the remaining events with its next request.
     """
@@ -292,9 +272,7 @@ async def _watch_response(
     return kv_types.Watched(revision=revision, events=tuple(items))
 
 
-async def usage(
-    ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing
-) -> kv_types.Usage:
+async def usage(ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing) -> kv_types.Usage:
     space = Access(ctx, caller).space
     counted = space.usage
     await counted.wait_until_counted()
@@ -319,9 +297,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, request: kv_t
     )
 
 
-async def delete(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Delete
-) -> kv_types.Done:
+async def delete(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Delete) -> kv_types.Done:
     operation = kv_types.Operation(op="delete", key=request.key, prefix=request.prefix)
     return await txn(
         ctx, caller, kv_types.Txn(success=(operation,), encoding=request.encoding, request=request.request)
@@ -393,9 +369,7 @@ async def check_leases_and_deletes(access: Access, branches: transactions.Branch
     """
     for operation in (*branches.success, *branches.failure):
         match operation:
-            case commands.Put(lease=lease) if (
-                lease and await access.space.store.get(keys.kv_lease(lease)) is None
-            ):
+            case commands.Put(lease=lease) if lease and await access.space.store.get(keys.kv_lease(lease)) is None:
                 raise errors.NotFoundError(
                     f"lease {lease} does not exist",
                     hint="run `tiercast kv lease list` to see the existing leases",
@@ -440,19 +414,19 @@ def _check_operand(compare: kv_types.Compare) -> None:
     if compare.target == "value":
         if compare.number and not compare.value:
             raise errors.UsageError(
-                f"a condition on a key's value needs a string as its operand, but the request gives the number {compare.number}",
+                "a condition on a key's value needs a string as its operand, but the request gives the number "
+                f"{compare.number}",
                 hint=f'write "value": "{compare.number}"',
             )
     elif not compare.number and compare.value not in {"", "0"}:
         raise errors.UsageError(
-            f"a condition on {compare.target} needs a number as its operand, but the request gives the string {compare.value[:40]!r}",
+            f"a condition on {compare.target} needs a number as its operand, but the request gives the string "
+            f"{compare.value[:40]!r}",
             hint='put the operand in the field `number`, for example "number": 2',
         )
 
 
-def _operation(
-    access: Access, operation: kv_types.Operation, encoding: kv_types.Encoding
-) -> commands.Operation:
+def _operation(access: Access, operation: kv_types.Operation, encoding: kv_types.Encoding) -> commands.Operation:
     writes = operation.op != "get"
     if operation.prefix and operation.op != "put":
         prefix = access.prefix(operation.key, encoding, writes=writes)

@@ -56,19 +56,13 @@ class Publisher:
                 self.origin.advance(sites)
         return self._sites
 
-    def is_delivered(
-        self, site: names.SiteName, server: names.ServerName, revision: int, *, is_current: bool
-    ) -> bool:
+    def is_delivered(self, site: names.SiteName, server: names.ServerName, revision: int, *, is_current: bool) -> bool:
         """Return whether a server of the site is known to have stored the change at `revision`. If the server runs a
         site relay with an etcd port, the relay must have stored the change too.
 
         `is_current` says whether the server runs the active revision. If not, its relay may not exist yet.
         """
-        if (
-            self.origin is None
-            or self._watch is None
-            or max(self.origin.revision, self._watch.revision) < revision
-        ):
+        if self.origin is None or self._watch is None or max(self.origin.revision, self._watch.revision) < revision:
             return False
         copies = [self.service.stored.get(server, (0, 0))]
         if (is_current or server in self.service.stored_by_relay) and self._serves_etcd(server):
@@ -81,8 +75,7 @@ class Publisher:
     def _serves_etcd(self, server: names.ServerName) -> bool:
         roles = self._ctx.state.expanded.by_server.get(server, ())
         return any(
-            placed.type == core_params.IC and placed.enabled and placed.params.get("etcd_port")
-            for placed in roles
+            placed.type == core_params.IC and placed.enabled and placed.params.get("etcd_port") for placed in roles
         )
 
     def whole_update(self, site: names.SiteName) -> bytes | None:
@@ -107,13 +100,7 @@ class Publisher:
 
     def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
         ctx = self._ctx
-        if (
-            self.origin is None
-            or ctx.leadership is None
-            or not ctx.leadership.left_s
-            or ctx.recovery
-            or ctx.moving
-        ):
+        if self.origin is None or ctx.leadership is None or not ctx.leadership.left_s or ctx.recovery or ctx.moving:
             return None
         if not self._has_grants:  # without them, a relay would accept revoked tokens again
             return None
@@ -175,9 +162,7 @@ class Publisher:
         for turn in itertools.count(1):
             await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
             await self._update_grants()
-            self._sign_again(
-                [site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))]
-            )
+            self._sign_again([site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))])
 
     def _heartbeat_s(self, site: names.SiteName) -> int:
         return site_heartbeat.interval_s(self._ctx.state.document, site)
@@ -215,9 +200,7 @@ async def _published_part(source: origin.Origin, batch: port.Batch) -> port.Batc
 
 
 def _entry(item: port.KeyValue) -> hash_tree.Entry:
-    return hash_tree.Entry(
-        item.key, item.value, item.create_revision, item.mod_revision, item.version, item.lease
-    )
+    return hash_tree.Entry(item.key, item.value, item.create_revision, item.mod_revision, item.version, item.lease)
 
 
 def _changes(batch: port.Batch) -> Iterator[snapshot.Change]:

@@ -22,9 +22,7 @@ async def responses(
             result.append(port.PutDone())
             continue
         follows_write = _is_written(operation, operations[:index])
-        if follows_write and (
-            isinstance(operation, commands.Delete) or _is_written(operation, operations[index:])
-        ):
+        if follows_write and (isinstance(operation, commands.Delete) or _is_written(operation, operations[index:])):
             return ()
         try:
             result.append(await _read(store, operation, revision if follows_write else revision - 1))
@@ -33,15 +31,11 @@ async def responses(
     return tuple(result)
 
 
-async def _read(
-    store: port.Store, operation: commands.Range | commands.Delete, revision: int
-) -> port.Response:
+async def _read(store: port.Store, operation: commands.Range | commands.Delete, revision: int) -> port.Response:
     limit = operation.limit if isinstance(operation, commands.Range) else 0
     page = await store.scan(operation.key, limit=limit, revision=revision, between=_bounds(operation))
     return (
-        port.Ranged(page.items, page.more)
-        if isinstance(operation, commands.Range)
-        else port.Deleted(len(page.items))
+        port.Ranged(page.items, page.more) if isinstance(operation, commands.Range) else port.Deleted(len(page.items))
     )
 
 

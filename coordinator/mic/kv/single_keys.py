@@ -1,8 +1,9 @@
 """Executes the most frequent requests of a direct connection without a task: a put or a get of one small key.
 
-A shortcut only ever reports a success. It declines a request that would have to wait or that would fail, and the ordinary
-handler then gets that request. Errors, the audit log and retries therefore exist only there. A put may be declined even
-after it has been submitted to the store, because its idempotency record keeps the handler from executing it again.
+A shortcut only ever reports a success. It declines a request that would have to wait or that would fail, and the
+ordinary handler then gets that request. Errors, the audit log and retries therefore exist only there. A put may be
+declined even after it has been submitted to the store, because its idempotency record keeps the handler from executing
+it again.
 
 Invariant: every request is checked against the token's current record, the active document and the token's rate limit.
 """
@@ -132,9 +133,7 @@ class Shortcut:
         person = account.person
         if person.expires and self._clock.wall() >= person.expires:
             return None
-        return (
-            account if person.domain == master or person.domain in self._ctx.state.document.domains else None
-        )
+        return account if person.domain == master or person.domain in self._ctx.state.document.domains else None
 
     def _read_account(self, master: str) -> _Account | None:
         person = accounts.authenticate_locally(self._replica, self._token, self._clock.wall())

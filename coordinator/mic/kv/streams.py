@@ -40,9 +40,7 @@ def requests_metric(requests: Mapping[tuple[str, str], int]) -> measurements.Fam
     )
 
 
-def open_feed(
-    ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch
-) -> operations.Feed:
+def open_feed(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Watch) -> operations.Feed:
     return operations.Feed(operations.Access(ctx, caller), request, BATCH_COST)
 
 
@@ -61,12 +59,8 @@ async def wait_for_turn(
         while True:
             revision = 0 if replica is None else replica.revision
             try:
-                ahead, is_queued, revision = await _find_position(
-                    access, prefix, own_key, request.revision, revision
-                )
-            except (
-                errors.ConflictError
-            ):  # the revision was compacted between two pages; the client tries again
+                ahead, is_queued, revision = await _find_position(access, prefix, own_key, request.revision, revision)
+            except errors.ConflictError:  # the revision was compacted between two pages; the client tries again
                 break
             if not ahead:
                 return kv_types.Turn(first=is_queued)
@@ -83,9 +77,7 @@ async def _find_position(
     """
     ahead, is_queued, after = (0, b""), False, b""
     while True:
-        page = await access.space.store.scan(
-            prefix, limit=limits.KV_PAGE_KEYS, revision=revision, after=after
-        )
+        page = await access.space.store.scan(prefix, limit=limits.KV_PAGE_KEYS, revision=revision, after=after)
         access.charge(len(page.items))
         revision = revision or page.revision
         for item in page.items:

@@ -26,9 +26,7 @@ from coordinator.support import wording
 
 CLAIMS = b"/private/outbox/claims"
 CHECK_S = 1.0  # how soon a waiting consumer notices that another one has finished or has lost its lease
-LAST_TURN_S = (
-    60.0  # after a failure, an outbox comes last for this long, so a restarted consumer serves the others
-)
+LAST_TURN_S = 60.0  # after a failure, an outbox comes last for this long, so a restarted consumer serves the others
 
 
 class _RoundRobin:
@@ -128,16 +126,11 @@ async def _claim(
         writes += (*map(commands.delete, sorted(wanted.done)), *failures.operations(changes))
         if items:
             conditions.append(commands.compare_mod(items[0].key, items[0].mod_revision))
-            conditions += (
-                commands.compare_absent(CLAIMS + one) for one in (outbox, *siblings) if one not in own
-            )
+            conditions += (commands.compare_absent(CLAIMS + one) for one in (outbox, *siblings) if one not in own)
             writes.append(commands.put(CLAIMS + outbox, b"", lease=wanted.lease))
             turns.count += 1
             turns.last[outbox] = turns.count
-        if (
-            not writes
-            or (await space.commit(transactions.Branches(tuple(conditions), tuple(writes)))).succeeded
-        ):
+        if not writes or (await space.commit(transactions.Branches(tuple(conditions), tuple(writes)))).succeeded:
             failed.apply_committed(changes)
             return items, any(one.startswith(wanted.prefix) for one in foreign)
 
@@ -148,16 +141,12 @@ async def _choose(
     """Return the next entries of the outbox whose turn it is."""
     keys, turns, wall = space.server_keys, ctx.component(_RoundRobin).last, ctx.clock.wall()
     owners = {
-        one: owner
-        for one in keys.stored
-        if one.startswith(wanted.prefix) and (owner := keys.outboxes.owner(one))
+        one: owner for one in keys.stored if one.startswith(wanted.prefix) and (owner := keys.outboxes.owner(one))
     }
     skipped = {keys.outboxes.matching_prefix(key) for key in wanted.skipped if space.usage.has(key)}
     failed = ctx.component(failures.Failures).current(ctx)
     last = {outbox for outbox, one in failed.items() if abs(wall - one.at) < LAST_TURN_S}
-    for outbox in sorted(
-        owners.keys() - claimed - skipped, key=lambda one: (one in last, turns.get(one, 0), one)
-    ):
+    for outbox in sorted(owners.keys() - claimed - skipped, key=lambda one: (one in last, turns.get(one, 0), one)):
         items, owner = await _entries(space, outbox, wanted.done, wanted.limit), owners[outbox]
         siblings = {one for one, other in owners.items() if keys.is_same_outbox(owner, other)}
         if items:
@@ -223,9 +212,7 @@ def _empty_response(
         known = backlogs.current_backlog(ctx, server)
         if known is None or not (known.entries or known.is_unknown):
             continue
-        covered = [
-            one for one in keys.delivered if upward_keys.prefix(one, item.site, item.name).startswith(prefix)
-        ]
+        covered = [one for one in keys.delivered if upward_keys.prefix(one, item.site, item.name).startswith(prefix)]
         entries = sum(known.by_template.get(template, 0) for template in covered)
         waiting += entries
         if known.is_unknown:

@@ -57,9 +57,7 @@ async def move_in_progress(ctx: context.RequestContext) -> moves.StoreMove | Non
     return None if item is None else moves.MOVE.decode(item.value)
 
 
-async def prepare(
-    ctx: context.RequestContext, wanted: Wanted, caller: context.Caller | None = None
-) -> tuple[str, ...]:
+async def prepare(ctx: context.RequestContext, wanted: Wanted, caller: context.Caller | None = None) -> tuple[str, ...]:
     """Take the next step in moving the store to the servers in `wanted`. Return descriptions of what the move is
     still waiting for, or an empty tuple if the move is ready to commit.
 
@@ -78,13 +76,9 @@ async def prepare(
         return ()
     move = await move_in_progress(ctx)
     if move is not None and move.decided:
-        return (
-            "the previous move of the store is not complete, because its former members still have keys and data",
-        )
+        return ("the previous move of the store is not complete, because its former members still have keys and data",)
     if move is None or not _move_matches_members(move, by_id):
-        move = await _begin_move(
-            ctx, by_id, present, caller, abandoned=_servers_with_leftover_copy(move, present)
-        )
+        move = await _begin_move(ctx, by_id, present, caller, abandoned=_servers_with_leftover_copy(move, present))
     return await _pending_reasons(ctx, move, present)
 
 
@@ -133,11 +127,7 @@ async def commit_operations(
     if move is None or not _move_matches_members(move, by_id):
         _check_quorum(present, by_id)
         return ()
-    new = [
-        store_member.server
-        for store_member in move.new_members
-        if store_member.server not in present.addresses
-    ]
+    new = [store_member.server for store_member in move.new_members if store_member.server not in present.addresses]
     key_writes = await _encrypt_keys_for(ctx, new)
     decided = msgspec.structs.replace(move, decided=True)
     operations: list[commands.Operation] = [
@@ -145,9 +135,7 @@ async def commit_operations(
         commands.put(keys.MOVE, msgspec.msgpack.encode(decided)),
     ]
     if move.external:
-        operations += [
-            commands.put(keys.member(store_member.server), b"") for store_member in move.new_members
-        ]
+        operations += [commands.put(keys.member(store_member.server), b"") for store_member in move.new_members]
     else:
         operations.append(commands.delete(keys.LEASE))  # the next MIC need not wait for its end
     _LOG.info("the store moves", members=len(move.members))
@@ -156,12 +144,10 @@ async def commit_operations(
 
 def must_step_down(decided: tuple[commands.Operation, ...]) -> bool:
     """Return whether this coordinator must step down after it commits a move of the store. `decided` holds the
-    operations that commit the move, as returned by `commit_operations`. A coordinator that steps down does not publish the
-    new revision.
+    operations that commit the move, as returned by `commit_operations`. A coordinator that steps down does not publish
+    the new revision.
     """
-    return any(
-        isinstance(operation, commands.Delete) and operation.key == keys.LEASE for operation in decided
-    )
+    return any(isinstance(operation, commands.Delete) and operation.key == keys.LEASE for operation in decided)
 
 
 def _check_quorum(present: _CurrentMembers, placed: Mapping[names.ServerId, str]) -> None:
@@ -209,15 +195,11 @@ def _has_members(present: _CurrentMembers, wanted: Mapping[names.ServerId, str])
     return dict(present.addresses) == dict(wanted)
 
 
-def _servers_with_leftover_copy(
-    move: moves.StoreMove | None, present: _CurrentMembers
-) -> tuple[names.ServerId, ...]:
+def _servers_with_leftover_copy(move: moves.StoreMove | None, present: _CurrentMembers) -> tuple[names.ServerId, ...]:
     """Return the servers that may still have a copy of the store from an uncommitted move. The store's current
     members are excluded.
     """
-    servers = (
-        () if move is None else (*(store_member.server for store_member in move.new_members), *move.former)
-    )
+    servers = () if move is None else (*(store_member.server for store_member in move.new_members), *move.former)
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
 
@@ -225,16 +207,13 @@ def _move_matches_members(move: moves.StoreMove, wanted: Mapping[names.ServerId,
     return {store_member.server: store_member.address for store_member in move.new_members} == dict(wanted)
 
 
-async def _encrypt_keys_for(
-    ctx: context.RequestContext, servers: Sequence[names.ServerId]
-) -> tuple[commands.Put, ...]:
+async def _encrypt_keys_for(ctx: context.RequestContext, servers: Sequence[names.ServerId]) -> tuple[commands.Put, ...]:
     """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` if a server
     does not respond, and `IdentityError` if its public key is not the expected one.
     """
     publics, data = await rotate_keys.fetch_public_keys(ctx, servers, b""), ctx.deps.authority.encode()
     return tuple(
-        commands.put(keys.encrypted_ca_keys_key(one), sealing.encrypt(publics[one], data, one))
-        for one in servers
+        commands.put(keys.encrypted_ca_keys_key(one), sealing.encrypt(publics[one], data, one)) for one in servers
     )
 
 
@@ -283,26 +262,20 @@ async def _pending_reasons(
     for store_member in move.new_members:
         name = ctx.state.content.admissions[store_member.server].content.name
         current_address = present.addresses.get(store_member.server)
-        if current_address is None or (
-            current_address not in {"", store_member.address} and len(move.members) > 1
-        ):
+        if current_address is None or (current_address not in {"", store_member.address} and len(move.members) > 1):
             problem = await _advance_copy(ctx, store_member)
         elif store_member.server == ctx.deps.server_id:
             problem = await _prepare_local_member(ctx, move, store_member)
         else:
             problem = (
-                ""
-                if move.external
-                else _member_problem(present.status, status_by_server.get(store_member.server))
+                "" if move.external else _member_problem(present.status, status_by_server.get(store_member.server))
             )
         if problem:
             result.append(f"{name} {problem}")
     return tuple(result)
 
 
-async def lagging_members(
-    ctx: context.RequestContext, move: moves.StoreMove, *, late: bool
-) -> tuple[str, ...]:
+async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *, late: bool) -> tuple[str, ...]:
     """Describe the new store members that are not following the store's leader yet.
 
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
@@ -313,15 +286,9 @@ async def lagging_members(
     known, result = ctx.state.content.admissions, []
     for store_member in move.new_members:
         if store_member.server != ctx.deps.server_id and not _runs_mic(ctx, store_member.server):
-            name = (
-                known[store_member.server].content.name
-                if store_member.server in known
-                else store_member.server
-            )
+            name = known[store_member.server].content.name if store_member.server in known else store_member.server
             problem = await send_copy_order(ctx, store_member.server, store_member.address) if late else ""
-            result.append(
-                f"{name} does not run its store member yet" + (f": it {problem}" if problem else "")
-            )
+            result.append(f"{name} does not run its store member yet" + (f": it {problem}" if problem else ""))
     return tuple(result)
 
 
@@ -335,9 +302,7 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
         return False
     mics = {placed.name for placed in topology.roles_of_type(ctx.state.expanded, core_params.MIC)}
-    return ack.level >= messages.Level.READY or (
-        bool(ack.roles) and mics.isdisjoint(role.role for role in ack.roles)
-    )
+    return ack.level >= messages.Level.READY or (bool(ack.roles) and mics.isdisjoint(role.role for role in ack.roles))
 
 
 async def _prepare_local_member(
@@ -372,18 +337,13 @@ def _member_problem(status: port.StoreStatus, member: port.MemberStatus | None) 
 async def _advance_copy(ctx: context.RequestContext, store_member: store_membership.MemberId) -> str:
     progress = None if ctx.deps.copies is None else ctx.deps.copies.progress_of(store_member.server)
     if progress is None:
-        return (
-            await send_copy_order(ctx, store_member.server, store_member.address)
-            or "is starting to copy the store"
-        )
+        return await send_copy_order(ctx, store_member.server, store_member.address) or "is starting to copy the store"
     if progress.trouble:
         return f"cannot copy the store yet: {progress.trouble}"
     if progress.whole or progress.behind == 0:
         return ""
     return (
-        "is copying the store"
-        if progress.behind < 0
-        else f"is copying the store, with {progress.behind} entries left"
+        "is copying the store" if progress.behind < 0 else f"is copying the store, with {progress.behind} entries left"
     )
 
 
@@ -399,9 +359,7 @@ async def send_copy_order(ctx: context.RequestContext, server: names.ServerId, a
     if unplaced.ack(ctx, server) is None:
         return "has not reported its state yet"
     ctx.require_writable()
-    known = sorted(
-        topology.master_site_coordinators(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
-    )
+    known = sorted(topology.master_site_coordinators(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server)
     parents = tuple((one.address, one.port) for one in known) if address else ()
     store_order = functools.partial(orders.StoreOrder, address=address, parents=parents)
     response = await ctx.servers.try_call(operations.STORE, server, store_order)

@@ -56,9 +56,6 @@ async def planner_facts(ctx: context.RequestContext, _goal: model.Document) -> M
         facts = admission and ctx.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:
             continue  # other preconditions wait for this server, unless it is stranded
-        if (
-            ctx.component(EndpointUsage).followed_at < facts.since
-            and now - facts.since < admin_endpoints.LEARN_S
-        ):
+        if ctx.component(EndpointUsage).followed_at < facts.since and now - facts.since < admin_endpoints.LEARN_S:
             result[admin_endpoints.FOLLOWED] = endpoint.url
     return result

@@ -19,7 +19,9 @@ from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, secret_pins
 from coordinator.mic.request import context
 
-FIXED_VALUES = "two changes cannot be merged in the source files, so the stored source has fixed values in place of some variables"
+FIXED_VALUES = (
+    "two changes cannot be merged in the source files, so the stored source has fixed values in place of some variables"
+)
 _Prepared = document_source.Prepared
 
 
@@ -32,8 +34,8 @@ async def with_source(
     """Give a document that was merged from `origins` source files that compile to it, or return it unchanged.
 
     The result has the first of the `candidates` that fits, with the new names of renamed roles if it needs them.
-    Otherwise, a document with applications gets a candidate with fixed values, and a warning. No candidate may bring other
-    grants than the first one, because the compiled document does not show them.
+    Otherwise, a document with applications gets a candidate with fixed values, and a warning. No candidate may bring
+    other grants than the first one, because the compiled document does not show them.
     """
     document, compiled = merged.document, list[_Prepared]()
     sources = [one for one in dict.fromkeys(candidates) if equivalence.is_source(text for _, text in one)]
@@ -79,7 +81,9 @@ def _with_grants_of_first(sources: Sequence[section_index.Files]) -> list[sectio
 async def _compile(
     ctx: context.RequestContext, files: section_index.Files, document: model.Document
 ) -> _Prepared | None:
-    """Compile files with the versions of secrets and of Tiercast that `document` has. Return None if they are invalid."""
+    """Compile files with the versions of secrets and of Tiercast that `document` has. Return None if they
+    are invalid.
+    """
     with contextlib.suppress(errors.TiercastError):
         source = base.Source(files=tuple(base.File(*file) for file in files))
         ready = await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))

@@ -28,8 +28,14 @@ from coordinator.mic.request import context
 from coordinator.mic.state import migrations, records, rollout_record, rollout_store
 from coordinator.support import wording
 
-_NO_SOURCE_AT_END = "your source files lack the change that the migration is making, so the migration's final revision will have no source files"
-_NO_SOURCE_AFTER_ABORT = "your edit cannot be separated from the lines that the migration changes; if the migration is aborted, the restored revision will have no source files"
+_NO_SOURCE_AT_END = (
+    "your source files lack the change that the migration is making, so the migration's final revision "
+    "will have no source files"
+)
+_NO_SOURCE_AFTER_ABORT = (
+    "your edit cannot be separated from the lines that the migration changes; if the migration is aborted, the "
+    "restored revision will have no source files"
+)
 _Version = tuple[kept_source.Texts, model.Document]
 
 
@@ -67,16 +73,12 @@ async def merge_change(
     origins = origin, ctx.state.document, destination, requested.document
     result = await plan.run_in_thread_if_large(requested, _follow_renames, result, origins)
     await check_groups(ctx, result.active, result.goal)
-    origin_texts, destination_texts, warning = await _merged_source_files(
-        ctx, requested, (origin, destination), result
-    )
+    origin_texts, destination_texts, warning = await _merged_source_files(ctx, requested, (origin, destination), result)
     if warning:
         requested = document_source.with_warning(
             requested, warning, "apply your complete source again when the migration has ended"
         )
-    after = await plan.run_in_thread_if_large(
-        requested, _updated, migration, result, origin_texts, destination_texts
-    )
+    after = await plan.run_in_thread_if_large(requested, _updated, migration, result, origin_texts, destination_texts)
     if result.active == requested.document:
         return after, requested
     document = await document_source.prepare_generated(ctx, result.active, after.texts_of(result.active))
@@ -92,9 +94,7 @@ async def check_renames(
     ctx: context.RequestContext, active: model.Document, goal: model.Document, requested: model.Document
 ) -> None:
     """Raise `OverlapError` if a change and a rollout give the same role different new names."""
-    if roles := await plan.run_in_thread_if_large(
-        ctx.state, role_references.renamed_by_both, active, goal, requested
-    ):
+    if roles := await plan.run_in_thread_if_large(ctx.state, role_references.renamed_by_both, active, goal, requested):
         raise OverlapError(f"this change gives {wording.listing(roles)} of the rollout another name")
 
 
@@ -122,9 +122,7 @@ async def _merged_source_files(
     old_origin, old_destination = await kept_source.migration_files(ctx)
     start, goal = (old_origin, ends[0]), (old_destination, ends[1])
 
-    async def merge_into(
-        document: model.Document, own: _Version, opposite: _Version
-    ) -> document_source.Prepared:
+    async def merge_into(document: model.Document, own: _Version, opposite: _Version) -> document_source.Prepared:
         merged = await document_source.prepare_generated(ctx, document, own[0] if document == own[1] else ())
         # A rotation during a step has no files, and edits none.
         change = requested.texts or opposite[0], requested.document
@@ -156,15 +154,13 @@ async def source_matches_document(ready: document_source.Prepared, document: mod
 async def source_describes(
     ctx: context.RequestContext, ready: document_source.Prepared, document: model.Document
 ) -> bool:
-    """Return whether the source files in `ready` describe `document`, apart from the versions of secrets and of Tiercast,
-    which no source states.
+    """Return whether the source files in `ready` describe `document`, apart from the versions of secrets and of
+    Tiercast, which no source states.
     """
     if await source_matches_document(ready, document):
         return True
     ready = await plan.run_in_thread_if_large(ready, document_source.with_release_of, ctx, ready, document)
-    ready = await plan.run_in_thread_if_large(
-        ready, secret_pins.pin_from_origins, ctx, ready, (document,), ()
-    )
+    ready = await plan.run_in_thread_if_large(ready, secret_pins.pin_from_origins, ctx, ready, (document,), ())
     return await source_matches_document(ready, document)
 
 
@@ -210,9 +206,7 @@ def merged_files(*versions: kept_source.Texts, last_wins: bool = False) -> tuple
     common, one, other = (_by_position(files) if is_same_set else _by_path(files) for files in versions)
     result = []
     for key, file in (one | other).items():
-        original, first, second = (
-            files[key].text if key in files else None for files in (common, one, other)
-        )
+        original, first, second = (files[key].text if key in files else None for files in (common, one, other))
         if first == original or second in {original, first}:
             text = second if first == original else first
         elif None in {original, first, second} or (

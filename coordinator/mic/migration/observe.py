@@ -32,9 +32,7 @@ async def _standby_group_facts(ctx: context.RequestContext, _goal: model.Documen
     sync. The observation `stateful.redis1` explains why another instance has not become active yet.
     """
     failover_state = ctx.component(failover.FailoverState)
-    modes = {
-        stateful.state_key(role, server): mode for (server, role), mode in failover_state.instances.items()
-    }
+    modes = {stateful.state_key(role, server): mode for (server, role), mode in failover_state.instances.items()}
     failures = {
         stateful.handover_failure_key(name): reason
         for name in failover_state.sets

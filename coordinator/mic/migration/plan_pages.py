@@ -19,9 +19,7 @@ async def page(
     """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
     will need a new address. The same list also appears at the end of the text.
     """
-    stale = await outdated.describe_outdated_clients(
-        ctx, ctx.state.document, migration_plan.steps[-1].document
-    )
+    stale = await outdated.describe_outdated_clients(ctx, ctx.state.document, migration_plan.steps[-1].document)
     rendered = await plan.run_in_thread_if_large(
         ctx.state,
         migration_rendering.render_migration,
@@ -46,18 +44,12 @@ async def with_steps(
     windows, no step will wait for a connected server that now waits for its window.
     """
     rendered, stale = await page(ctx, migration_plan, full=full)
-    listed = await plan.run_in_thread_if_large(
-        ctx.state, listed_steps.to_api_steps, migration_plan, full=full
-    )
+    listed = await plan.run_in_thread_if_large(ctx.state, listed_steps.to_api_steps, migration_plan, full=full)
     if opens_windows:
         view = ctx.convergence
-        starting = {
-            view.targets[one].name for one in restart_status.waiting_for_windows(ctx) if view.facts[one].links
-        }
+        starting = {view.targets[one].name for one in restart_status.waiting_for_windows(ctx) if view.facts[one].links}
         listed = tuple(
-            msgspec.structs.replace(
-                step, waits_for=tuple(one for one in step.waits_for if one not in starting)
-            )
+            msgspec.structs.replace(step, waits_for=tuple(one for one in step.waits_for if one not in starting))
             for step in listed
         )
     return msgspec.structs.replace(

@@ -49,9 +49,7 @@ ROLE_STATES_BY_WORD = {
 """Maps the states of `tiercast roles` to `_ROLE_STATES`. Any other state counts as starting."""
 
 
-async def metrics(
-    ctx: context.RequestContext, caller: context.Caller, request: views.Metrics
-) -> views.MetricsView:
+async def metrics(ctx: context.RequestContext, caller: context.Caller, request: views.Metrics) -> views.MetricsView:
     """Return the metrics of the system or of the requested server. Raises `NotFoundError` for an unknown server,
     `UnreachableError` if the server does not respond, and `RefusedError` if its version has no metrics.
     """
@@ -86,18 +84,12 @@ async def metrics(
 # --- one server -------------------------------------------------------------------------------------------------------
 
 
-async def _server_metrics(
-    ctx: context.RequestContext, name: names.ServerName
-) -> tuple[measurements.Family, ...]:
+async def _server_metrics(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
     server = role_lookup.server(ctx, name)
-    families = [
-        family for family in await ctx.servers.call(operations.METRICS, server, None) if family.is_valid
-    ]
+    families = [family for family in await ctx.servers.call(operations.METRICS, server, None) if family.is_valid]
     if reading := machines.last_known(ctx, server):  # only the coordinator can compare the clocks
         families += (
-            one
-            for one in machine_facts.metric_families([({}, reading)])
-            if one.name.endswith("_offset_seconds")
+            one for one in machine_facts.metric_families([({}, reading)]) if one.name.endswith("_offset_seconds")
         )
     return tuple(families)
 
@@ -107,9 +99,7 @@ async def _count(ctx: context.RequestContext) -> None:
     seconds.
     """
     facts, totals = ctx.convergence.facts, ctx.component(server_counts.Totals)
-    acks = {
-        server: facts[server].ack for server in totals.due_servers(facts, ctx.clock.monotonic())[:COUNTED]
-    }
+    acks = {server: facts[server].ack for server in totals.due_servers(facts, ctx.clock.monotonic())[:COUNTED]}
     targets = {server: (server, None) for server in acks}
     for server, counts in (await ctx.servers.call_each(operations.COUNTS, targets, COUNTED_WITHIN_S)).items():
         ack, now = acks[server], ctx.clock.monotonic()
@@ -168,9 +158,7 @@ def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.
             targeted[site] = len(facts)
             ready[site] = sum(one.sync is convergence.Sync.CONVERGED for one in facts)
             each = [health.server_condition(ctx, server) for server in servers]
-            healthy[site] = sum(
-                (one.health, one.presence) == (conditions.HEALTHY, conditions.ONLINE) for one in each
-            )
+            healthy[site] = sum((one.health, one.presence) == (conditions.HEALTHY, conditions.ONLINE) for one in each)
             everywhere.update(word for condition in each for word in condition)
             ages_s = [
                 0.0 if _is_online_or_maintained(one) else max(0.0, now - one.since)
@@ -182,12 +170,12 @@ def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.
     for fact, words in conditions.WORDS.items():
         numbers: dict[str, float] = {word: everywhere[word] for word in words}
         yield _values(f"servers_by_{fact}", f"Number of servers by {fact}", fact, numbers)
-    yield _values(
-        "site_servers_healthy", "Number of servers in a site that are online and healthy", "site", healthy
-    )
+    yield _values("site_servers_healthy", "Number of servers in a site that are online and healthy", "site", healthy)
     yield _values("site_servers", "Number of servers in a site", "site", targeted)
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
-    text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
+    text = (
+        "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
+    )
     yield _values("site_contact_age_seconds", text, "site", contact)
 
 
@@ -223,16 +211,11 @@ def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:
         ({"site": low.site, "server": low.server, "mount": low.disk.mount}, low.disk.free_bytes)
         for low in machines.low_disks(ctx)
     ]
-    return _labelled(
-        "low_disk_free_bytes", "Last known free space of a file system that is nearly full", disks
-    )
+    return _labelled("low_disk_free_bytes", "Last known free space of a file system that is nearly full", disks)
 
 
 def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    groups = [
-        ({"site": one.site, "group": one.group}, one)
-        for one in ctx.component(failover.FailoverState).states()
-    ]
+    groups = [({"site": one.site, "group": one.group}, one) for one in ctx.component(failover.FailoverState).states()]
     if not groups:
         return
     yield _labelled(
@@ -247,11 +230,7 @@ def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _labelled(
         "group_active_info",
         "The active instance of a standby group",
-        [
-            ({**labels, "role": one.active, "server": one.active_server}, 1)
-            for labels, one in groups
-            if one.active
-        ],
+        [({**labels, "role": one.active, "server": one.active_server}, 1) for labels, one in groups if one.active],
     )
     yield _labelled(
         "group_voters",
@@ -301,9 +280,7 @@ def _of_roles(roles: views.RolesView) -> measurements.Family:
 
 def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     text = "Program restarts by reason, since this coordinator became active"
-    yield _values(
-        "program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts)
-    )
+    yield _values("program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts))
     expiries = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
     if first := ctx.component(server_counts.Totals).certificate_until(ctx.convergence.targets):
         expiries["server"] = first
@@ -320,9 +297,7 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
         yield _value("store_size_bytes", "Size of the keys and values in the store", store.size_bytes)
     if store.space is not None:
         yield _value("store_database_bytes", "Size of etcd's database file", store.space.file_bytes)
-        yield _value(
-            "store_database_quota_bytes", "Size at which etcd rejects all writes", store.space.quota_bytes
-        )
+        yield _value("store_database_quota_bytes", "Size at which etcd rejects all writes", store.space.quota_bytes)
     if isinstance(ctx.store, port.External):
         text = "Longest recent response time of etcd, or 0 if etcd is not slow"
         yield _value("store_slow_response_seconds", text, ctx.store.slow_s)

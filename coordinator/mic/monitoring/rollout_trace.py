@@ -67,9 +67,7 @@ def steps(way: CriticalPath) -> tuple[traces.Step, ...]:
     return tuple(result)
 
 
-async def trace(
-    ctx: context.RequestContext, _caller: context.Caller, request: traces.Trace
-) -> traces.TraceView:
+async def trace(ctx: context.RequestContext, _caller: context.Caller, request: traces.Trace) -> traces.TraceView:
     """Return the stored trace of a finished rollout, or the trace so far of a running one. Raises `NotFoundError`
     if the revision has no trace.
     """
@@ -79,7 +77,8 @@ async def trace(
         return msgspec.json.decode(stored_trace.view, type=traces.TraceView)
     if not _is_tracked(ctx, entry):
         raise errors.NotFoundError(
-            f"revision {entry.version.revision} has no trace: before its rollout ended, either a newer revision replaced it or another coordinator became the leader",
+            f"revision {entry.version.revision} has no trace: before its rollout ended, either a newer revision "
+            "replaced it or another coordinator became the leader",
             hint=f"to see its outcome, run `tiercast rollout status {entry.version.revision}`",
         )
     return await _build_trace(ctx, entry, stored_trace or records.Trace())
@@ -124,9 +123,7 @@ def _is_tracked(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     return rollout_history.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
 
 
-async def _build_trace(
-    ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
-) -> traces.TraceView:
+async def _build_trace(ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace) -> traces.TraceView:
     now = rollout_history.with_current_state(ctx, entry)
     commit_ms = max(0.0, ctx.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     sites, slowest = _sites_slowest_first(ctx)
@@ -207,9 +204,7 @@ async def _request_timings(
         await ctx.servers.call_each(operations.TRACE, targets, REQUEST_TIMEOUT_S)
     ).items():
         if isinstance(took, stopwatch.Timings):
-            critical_paths[server_name] = msgspec.structs.replace(
-                critical_paths[server_name], **{field: took}
-            )
+            critical_paths[server_name] = msgspec.structs.replace(critical_paths[server_name], **{field: took})
     return critical_paths
 
 

@@ -42,9 +42,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Ba
 def is_online(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """Return whether a server is connected. A backlog grows while its server is not, and so cannot be known."""
     facts = ctx.convergence.facts.get(server)
-    return bool(facts and facts.links) or (
-        facts is None and ctx.master.sightings.route_to(server) is not None
-    )
+    return bool(facts and facts.links) or (facts is None and ctx.master.sightings.route_to(server) is not None)
 
 
 def current_backlog(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
@@ -116,14 +114,10 @@ def reporters(ctx: context.RequestContext, keys: Iterable[bytes]) -> tuple[kv.Re
         return ()
     servers = sorted(filter(None, set(map(ctx.kv.server_keys.reporter, keys))))
     members = membership.by_name(ctx.state.content) if servers else {}
-    return tuple(
-        _reporter(ctx, name, members[name].server_id if name in members else None) for name in servers
-    )
+    return tuple(_reporter(ctx, name, members[name].server_id if name in members else None) for name in servers)
 
 
-def _reporter(
-    ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
-) -> kv.Reporter:
+def _reporter(ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None) -> kv.Reporter:
     records, wall = ctx.component(senders.Senders).records, ctx.clock.wall()
     own = records.get(server) if server else None
     reported = (own and own.reported) or max(

@@ -35,18 +35,12 @@ class Failures:
         async with self._loading:
             if not self._is_loaded:
                 for item in (await ctx.store.scan(PREFIX)).items:
-                    self._stored[item.key.removeprefix(PREFIX)] = msgspec.msgpack.decode(
-                        item.value, type=Failure
-                    )
+                    self._stored[item.key.removeprefix(PREFIX)] = msgspec.msgpack.decode(item.value, type=Failure)
                 self._is_loaded = True
 
     def current(self, ctx: context.RequestContext) -> dict[bytes, Failure]:
         """Return the failures whose entries are still in the store."""
-        return {
-            outbox: one
-            for outbox, one in self._stored.items()
-            if ctx.kv is not None and ctx.kv.usage.has(one.key)
-        }
+        return {outbox: one for outbox, one in self._stored.items() if ctx.kv is not None and ctx.kv.usage.has(one.key)}
 
     def changes(
         self, ctx: context.RequestContext, outbox: bytes, key: bytes, cause: str
@@ -68,8 +62,6 @@ class Failures:
 def operations(changes: dict[bytes, Failure | None]) -> list[commands.Operation]:
     """Return the writes that store the result of `Failures.changes`."""
     return [
-        commands.delete(PREFIX + outbox)
-        if one is None
-        else commands.put(PREFIX + outbox, msgspec.msgpack.encode(one))
+        commands.delete(PREFIX + outbox) if one is None else commands.put(PREFIX + outbox, msgspec.msgpack.encode(one))
         for outbox, one in changes.items()
     ]

@@ -43,8 +43,6 @@ async def follow(ctx: context.RequestContext) -> None:
         known, listed = followed.record.templates, upward_keys.of_document(document).outbox
         record = Record((*(one for one in known if one not in listed), *listed)[-KEPT:])
         if record != followed.record:
-            await space.commit(
-                transactions.Branches(success=(commands.put(KEY, msgspec.msgpack.encode(record)),))
-            )
+            await space.commit(transactions.Branches(success=(commands.put(KEY, msgspec.msgpack.encode(record)),)))
         space.remember_outboxes(record.templates)
         followed.document, followed.record = document, record

@@ -87,9 +87,7 @@ class Senders:
     def newest_by_name(self) -> dict[names.ServerName, Record]:
         return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
 
-    def _cursors_of_expelled_server(
-        self, ctx: context.RequestContext, part: messages.EntryRange
-    ) -> messages.Cursors:
+    def _cursors_of_expelled_server(self, ctx: context.RequestContext, part: messages.EntryRange) -> messages.Cursors:
         """Return how far an expelled server has delivered the run of a slice. Another server has that run if the
         operator has copied the outbox of a dead machine to it.
         """
@@ -117,9 +115,7 @@ class Senders:
             for template in _writable_keyspace(ctx).server_keys.templates.report
         }
 
-    async def commit(
-        self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
-    ) -> str:
+    async def commit(self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch) -> str:
         """Store what is new in a batch, and return why a part was refused, if it was. The caller holds `turn`. Raises
         the errors of `Keyspace.commit`, other than `NoSpaceError`.
         """
@@ -147,15 +143,11 @@ class Senders:
             prefix = upward_keys.prefix(part.template, member.site, member.name)
             puts = [commands.put(prefix + position.id.encode(), value) for position, value in accepted]
             if accepted and accepted[0][0].number > outbox.cursors.get(part.run, 0) + 1:
-                _LOG.warning(
-                    "a server no longer has some entries", server=member.name, before=accepted[0][0].id
-                )
+                _LOG.warning("a server no longer has some entries", server=member.name, before=accepted[0][0].id)
             if accepted or part.run in cursors:
                 record = msgspec.structs.replace(record, cursors={**record.cursors, part.template: cursors})
             if accepted:
-                record = msgspec.structs.replace(
-                    record, arrived=_add_arrivals(ctx, record, prefix, len(accepted))
-                )
+                record = msgspec.structs.replace(record, arrived=_add_arrivals(ctx, record, prefix, len(accepted)))
         if record != before or record.remaining != batch.remaining:
             record = msgspec.structs.replace(record, remaining=batch.remaining, received=ctx.clock.wall())
             await self._write(ctx, member.server_id, record, puts)
@@ -169,18 +161,13 @@ class Senders:
         if report is None or stored is None or report.base not in {b"", stored} or not is_newest_session:
             return
         prefix = upward_keys.prefix(report.template, member.site, member.name)
-        old = {
-            item.key: item.value
-            for item in (await ctx.store.scan(prefix, limit=2 * limits.REPORT_KEYS)).items
-        }
+        old = {item.key: item.value for item in (await ctx.store.scan(prefix, limit=2 * limits.REPORT_KEYS)).items}
         puts = {prefix + name: value for name, value in report.puts.items()}
         deleted = ({prefix + name for name in report.deletes} if report.base else old.keys()) - puts.keys()
         new = {key: value for key, value in (old | puts).items() if key not in deleted}
         growth, room = _cost(new) - _cost(old), _writable_keyspace(ctx).server_keys.free_space(prefix)
         if not room.fits(growth) or growth > 2 * limits.OUTBOX_ENTRY_BYTES:
-            raise errors.NoSpaceError(
-                f"the store has no room for more keys under {upward_keys.format_key(prefix)}"
-            )
+            raise errors.NoSpaceError(f"the store has no room for more keys under {upward_keys.format_key(prefix)}")
         operations: list[commands.Operation] = [commands.delete(key) for key in sorted(deleted & old.keys())]
         operations += (commands.put(key, value) for key, value in puts.items() if old.get(key) != value)
         record = self.record(member)
@@ -229,9 +216,7 @@ def _add_arrivals(
     """Return a record's arrivals with further entries, and without those that were taken."""
     stored, wall = _writable_keyspace(ctx).server_keys.stored, ctx.clock.wall()
     left: dict[bytes, arrivals.Arrivals] = {
-        one: arrivals.groups_of_newest_entries(
-            record.arrived.get(one, ()), stored[one][0], record.received or wall
-        )
+        one: arrivals.groups_of_newest_entries(record.arrived.get(one, ()), stored[one][0], record.received or wall)
         for one in (*record.arrived, prefix)
         if one in stored
     }

@@ -76,16 +76,12 @@ class Service:
                 self._scopes.discard(scope)
 
     async def _pace(self, site: names.SiteName, size_bytes: int) -> None:
-        await site_budget.wait_to_receive(
-            self._ctx, site, pacing.PendingChunk(pacing.TrafficKind.OUTBOX, size_bytes)
-        )
+        await site_budget.wait_to_receive(self._ctx, site, pacing.PendingChunk(pacing.TrafficKind.OUTBOX, size_bytes))
 
 
 class _Session:
     def __init__(self, ctx: context.RequestContext, child: pipe.Pipe, hello: messages.Hello) -> None:
-        signed = mirror.verify(
-            hello.admission, signing.Keyring(ctx.deps.cluster, ctx.state.content.trust.content)
-        )
+        signed = mirror.verify(hello.admission, signing.Keyring(ctx.deps.cluster, ctx.state.content.trust.content))
         if not isinstance(signed, mirror.SignedAdmission):
             raise errors.ProtocolError("the server did not send its membership record")
         self._ctx, self._child, self._senders = ctx, child, ctx.component(senders.Senders)
@@ -146,17 +142,13 @@ class _Session:
                 table.connected.setdefault(self._server, self._last_receipt.challenge)
                 self._last_receipt = msgspec.structs.replace(
                     self._last_receipt,
-                    refusal=self._last_receipt.refusal
-                    if batch is None
-                    else await table.commit(ctx, member, batch),
+                    refusal=self._last_receipt.refusal if batch is None else await table.commit(ctx, member, batch),
                     index=self._last_receipt.index if batch is None else batch.index,
                     leader=(ctx.state.version.generation, leadership.term),
                     outboxes=table.outboxes(ctx, member),
                     reports=table.reports(ctx, member),
                 )
-            await self._child.send(
-                ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._last_receipt))
-            )
+            await self._child.send(ctx.signer.sign(messages.RECEIPT_KIND, msgspec.msgpack.encode(self._last_receipt)))
 
     async def _announce_free_space(self) -> None:
         ctx = self._ctx

@@ -29,9 +29,9 @@ def _outboxes(ctx: context.RequestContext) -> Iterator[_Outbox]:
         if (owner := keys.outboxes.owner(prefix)) is None:
             continue
         record, failure = records.get(owner.server, senders.Record(owner.server)), failed.get(prefix)
-        since = arrivals.groups_of_newest_entries(
-            record.arrived.get(prefix, ()), entries, record.received or wall
-        )[0][0]
+        since = arrivals.groups_of_newest_entries(record.arrived.get(prefix, ()), entries, record.received or wall)[0][
+            0
+        ]
         waiting = backlog.Backlog(
             entries,
             max(0, size_bytes - entries * (len(prefix) + messages.ID_BYTES)),
@@ -78,7 +78,8 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
             problems.OUTBOX,
             problems.WARNING,
             f"the entries of the outbox {name} are not being taken",
-            f"the store holds {waiting.summary} of {servers}, the oldest for {wording.count(int(waiting.age_s // 60), 'minute')}; check that a consumer runs and keeps up",
+            f"the store holds {waiting.summary} of {servers}, the oldest for "
+            f"{wording.count(int(waiting.age_s // 60), 'minute')}; check that a consumer runs and keeps up",
             f"tiercast kv get {shlex.quote(upward_keys.format_key(outboxes[0].prefix))} --prefix --limit 10",
         )
 
@@ -90,6 +91,7 @@ def _failure_problem(outbox: _Outbox, failure: failures.Failure) -> problems.Ope
         problems.OUTBOX,
         problems.WARNING,
         f"the entry {key} holds up the outbox of {outbox.owner.server}",
-        f"{failure.cause or 'the consumer has failed'} ({wording.count(failure.attempts, 'attempt')}), and the outbox holds {outbox.waiting.summary}; fix the consumer, or save the entry and delete its key",
+        f"{failure.cause or 'the consumer has failed'} ({wording.count(failure.attempts, 'attempt')}), and the outbox "
+        f"holds {outbox.waiting.summary}; fix the consumer, or save the entry and delete its key",
         f"tiercast kv get {shlex.quote(key)}",
     )

@@ -36,7 +36,8 @@ def resolve_managed_domain(ctx: context.RequestContext, caller: context.Caller, 
     selected = domain or own
     if own not in {selected, master}:
         raise errors.NotAllowedError(
-            f"you cannot manage domain {selected[:64]!r}: your account is in {own}, and only accounts in {master} can manage other domains",
+            f"you cannot manage domain {selected[:64]!r}: your account is in {own}, and only accounts in {master} can "
+            "manage other domains",
             hint=f"ask an administrator of {master}",
         )
     if selected not in {master, *ctx.state.document.domains}:
@@ -50,8 +51,8 @@ def resolve_managed_domain(ctx: context.RequestContext, caller: context.Caller, 
 def resolve_domain(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
     """Return the domain that a request refers to, or the caller's domain if the request names none.
 
-    Unlike `resolve_managed_domain`, this function lets an account of the master domain name a domain that is no longer in the
-    document, so that the domain's data can be cleaned up.
+    Unlike `resolve_managed_domain`, this function lets an account of the master domain name a domain that is no longer
+    in the document, so that the domain's data can be cleaned up.
     """
     if caller.person.domain == ctx.master_domain and domain:
         return domain
@@ -81,7 +82,10 @@ def validate_name(name: str, what: str = "an account") -> str:
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
             f"{name[:80]!r} is not a valid name for {what}",
-            hint="a name must start with a letter, contain only letters, digits, '.', '-' and '_', and have at most 63 characters",
+            hint=(
+                "a name must start with a letter, contain only letters, digits, '.', '-' and '_', and "
+                "have at most 63 characters"
+            ),
         )
     return name
 
@@ -101,7 +105,8 @@ def validate_note(note: str) -> str:
     """
     if len(note) > limits.NOTE_CHARACTERS or not note.isprintable():
         raise errors.UsageError(
-            f"the note is too long or contains unprintable characters: it must be a single line of at most {limits.NOTE_CHARACTERS} characters"
+            "the note is too long or contains unprintable characters: it must be a single line of at most "
+            f"{limits.NOTE_CHARACTERS} characters"
         )
     return note
 
@@ -125,9 +130,7 @@ async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.
 async def check_account_limit(ctx: context.RequestContext, domain: str) -> None:
     """Raise `NoSpaceError` if a domain has no room for another account."""
     if len(await accounts.list_accounts(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
-        raise errors.NoSpaceError(
-            f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
-        )
+        raise errors.NoSpaceError(f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts")
 
 
 async def commit(
@@ -168,7 +171,8 @@ async def check_no_escalation(
         if gains and added and not scopes.is_subset(added, caller.person.scopes):
             listed_scopes = ", ".join(map(str, added))
             raise errors.NotAllowedError(
-                f"this change would extend the token {token.id} of {token.name}, which has rights that your token lacks: {listed_scopes}",
+                f"this change would extend the token {token.id} of {token.name}, which has rights that your token "
+                f"lacks: {listed_scopes}",
                 hint="use a token with those scopes or without scopes, or revoke that token first",
             )
 
@@ -189,13 +193,12 @@ async def list_accounts(
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
     domain = "" if everywhere else resolve_managed_domain(ctx, caller, request.domain)
     tokens = await accounts.tokens_of(ctx.store, domain)
-    token_counts = Counter(
-        (token.domain, token.name) for token in tokens if token.kind is not accounts.Kind.FIRST
-    )
+    token_counts = Counter((token.domain, token.name) for token in tokens if token.kind is not accounts.Kind.FIRST)
     return apitypes_people.PeopleView(
         tuple(
             apitypes_people.PersonView(
-                person.name, person.domain, person.rank.label, bool(person.password), token_counts[person.domain, person.name], person.note,
+                person.name, person.domain, person.rank.label, bool(person.password),
+                token_counts[person.domain, person.name], person.note,
                 person.made, person.by, site_limits.view(person.sites),
             )
             for person in await accounts.list_accounts(ctx.store, domain)
@@ -207,8 +210,8 @@ async def add(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.AddPerson
 ) -> apitypes_people.Done:
     """Add an account. Raises `UsageError` for an invalid name, role or password, `NotAllowedError` if the caller
-    may not create the account, `TooManyAttemptsError` if too many passwords are waiting to be hashed, and `ConflictError`
-    if the name is taken.
+    may not create the account, `TooManyAttemptsError` if too many passwords are waiting to be hashed, and
+    `ConflictError` if the name is taken.
     """
     domain, name = resolve_managed_domain(ctx, caller, request.domain), validate_name(request.name)
     rank, note = accounts.rank(request.role), validate_note(request.note)
@@ -329,9 +332,7 @@ async def set_password(
         if not own:
             check_token_scopes(caller, current.rank)
         elif current.password != person.password:  # the password was changed by another request meanwhile
-            raise errors.UnauthenticatedError(
-                f"wrong name or password (for {safe_account_label(name, domain)!r})"
-            )
+            raise errors.UnauthenticatedError(f"wrong name or password (for {safe_account_label(name, domain)!r})")
         ended = [
             token
             for token in await accounts.tokens_of(ctx.store, domain, name)
@@ -359,8 +360,8 @@ async def verify_password(
     """Verify an account's password, subject to the limits on login attempts.
 
     `person` is None if the account does not exist; the check then takes just as long, and `tried` is the name that
-    the caller gave. Raises `UnauthenticatedError` if the name or password is wrong, and `TooManyAttemptsError` after too
-    many attempts.
+    the caller gave. Raises `UnauthenticatedError` if the name or password is wrong, and `TooManyAttemptsError` after
+    too many attempts.
     """
     if person is not None:
         tried = safe_account_label(person.name, person.domain)

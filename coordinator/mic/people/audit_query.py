@@ -46,9 +46,7 @@ async def list_entries(
         numbers = stored[bisect.bisect_right(stored, request.after) :]
         end = max(last, request.after)
     else:
-        numbers = (stored[: bisect.bisect_left(stored, request.before)] if request.before > 0 else stored)[
-            ::-1
-        ]
+        numbers = (stored[: bisect.bisect_left(stored, request.before)] if request.before > 0 else stored)[::-1]
         end = first
     entries, following = await _page(ctx, request, numbers)
     cursor = end if following is None else following - 1 if request.oldest_first else following + 1
@@ -77,9 +75,7 @@ async def _read(ctx: context.RequestContext, numbers: Sequence[int]) -> list[_Fo
     low, high = min(numbers), max(numbers)
     after = keys.audit(low - 1) if low else b""
     items = (await ctx.store.scan(keys.AUDIT, limit=len(numbers), after=after)).items
-    result = [
-        (int(item.key.removeprefix(keys.AUDIT)), records.AUDIT_ENTRY.decode(item.value)) for item in items
-    ]
+    result = [(int(item.key.removeprefix(keys.AUDIT)), records.AUDIT_ENTRY.decode(item.value)) for item in items]
     wanted = [item for item in result if low <= item[0] <= high]
     return wanted if numbers[0] == low else wanted[::-1]
 

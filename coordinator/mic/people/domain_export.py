@@ -63,9 +63,7 @@ async def export(
             )
             for person in domain_accounts
         ),
-        entities=tuple(
-            apitypes_people.CarriedEntity(entity.name, entity.role, entity.note) for entity in entities
-        ),
+        entities=tuple(apitypes_people.CarriedEntity(entity.name, entity.role, entity.note) for entity in entities),
         digest="",
     )
     return msgspec.structs.replace(file, digest=digest(file))
@@ -91,9 +89,7 @@ async def import_domain(
             )
         if request.dry_run:
             return msgspec.structs.replace(import_plan, dry_run=True)
-        wanted = [
-            entity for entity in new if _display_name(entity) in {*import_plan.added, *import_plan.conflicts}
-        ]
+        wanted = [entity for entity in new if _display_name(entity) in {*import_plan.added, *import_plan.conflicts}]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
         before = {person.name: person.rank for person in await accounts.list_accounts(ctx.store, domain)}
         stored_accounts.check_token_scopes(
@@ -103,9 +99,7 @@ async def import_domain(
         )
         await stored_accounts.check_no_escalation(ctx, caller, domain, changed)
         await last_administrator.check_import(ctx, domain, changed)
-        operations = stored_accounts.put_operations(*wanted) + await stored_accounts.token_updates(
-            ctx, domain, changed
-        )
+        operations = stored_accounts.put_operations(*wanted) + await stored_accounts.token_updates(ctx, domain, changed)
         if operations:
             text = f"imported domain {domain}: {len(import_plan.added)} added, {len(import_plan.conflicts)} replaced"
             await stored_accounts.commit(ctx, caller, operations, text)
@@ -129,9 +123,7 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
             hint="export the domain again, and do not edit the file",
         )
     if max(len(file.people), len(file.entities)) > limits.PEOPLE_PER_DOMAIN:
-        raise errors.UsageError(
-            f"the file contains too many accounts or entities (limit {limits.PEOPLE_PER_DOMAIN})"
-        )
+        raise errors.UsageError(f"the file contains too many accounts or entities (limit {limits.PEOPLE_PER_DOMAIN})")
     result: list[_Record] = []
     for carried_person in file.people:
         if carried_person.password and not passwords.is_usable_hash(carried_person.password):
@@ -144,25 +136,19 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         )
         rank, sites = accounts.rank(carried_person.role), site_limits.to_stored(carried_person.sites or None)
         site_limits.reject_limited_admin(name, rank, sites)
-        result.append(
-            accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites)
-        )
+        result.append(accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites))
     for entity in file.entities:
         name, role = (
             stored_accounts.validate_name(entity.name, "an entity"),
             stored_accounts.validate_name(entity.role, "a role"),
         )
-        result.append(
-            accounts.EntityRecord(domain, name, role, stored_accounts.validate_note(entity.note), wall, by)
-        )
+        result.append(accounts.EntityRecord(domain, name, role, stored_accounts.validate_note(entity.note), wall, by))
     if len({_display_name(record) for record in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result
 
 
-async def _plan_import(
-    ctx: context.RequestContext, domain: str, new: list[_Record]
-) -> apitypes_people.Imported:
+async def _plan_import(ctx: context.RequestContext, domain: str, new: list[_Record]) -> apitypes_people.Imported:
     """Determine which accounts and entities an import would add, and which would conflict with existing ones.
     Raises `NoSpaceError` if the domain would exceed its limit, and `NotFoundError` if an entity's role does not
     exist.
@@ -173,15 +159,10 @@ async def _plan_import(
     existing |= {_display_name(item): item for item in await accounts.entities(ctx.store, domain)}
     added = [item for item in new if _display_name(item) not in existing]
     different = [
-        item
-        for item in new
-        if _display_name(item) in existing and not _is_same(item, existing[_display_name(item)])
+        item for item in new if _display_name(item) in existing and not _is_same(item, existing[_display_name(item)])
     ]
     for entity in (*added, *different):
-        if (
-            isinstance(entity, accounts.EntityRecord)
-            and names.RoleName(entity.role) not in ctx.state.expanded.roles
-        ):
+        if isinstance(entity, accounts.EntityRecord) and names.RoleName(entity.role) not in ctx.state.expanded.roles:
             raise errors.NotFoundError(
                 f"the entity {entity.name} is attached to the role {entity.role}, which does not exist in this system",
                 hint="add the role to the document before you import the domain",
@@ -192,9 +173,7 @@ async def _plan_import(
     ):
         total = sum(isinstance(item, kind) for item in (*existing.values(), *added))
         if total > limit and any(isinstance(item, kind) for item in added):
-            raise errors.NoSpaceError(
-                f"after the import, domain {domain} would have {total} {noun} (limit {limit})"
-            )
+            raise errors.NoSpaceError(f"after the import, domain {domain} would have {total} {noun} (limit {limit})")
     return apitypes_people.Imported(
         domain=domain,
         added=tuple(_display_name(item) for item in added),
@@ -210,9 +189,5 @@ def _display_name(entity: _Record) -> str:
 
 def _is_same(entity: _Record, other: _Record) -> bool:
     """Return whether two accounts or two entities are equal, apart from creation time and author."""
-    blank_fields = {"made": 0.0, "by": ""} | (
-        {"request": ""} if isinstance(entity, accounts.PersonRecord) else {}
-    )
-    return bool(
-        msgspec.structs.replace(entity, **blank_fields) == msgspec.structs.replace(other, **blank_fields)
-    )
+    blank_fields = {"made": 0.0, "by": ""} | ({"request": ""} if isinstance(entity, accounts.PersonRecord) else {})
+    return bool(msgspec.structs.replace(entity, **blank_fields) == msgspec.structs.replace(other, **blank_fields))

@@ -29,9 +29,7 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
         )
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.DC:
-        raise errors.NotAllowedError(
-            f"the document does not place the calling dc role on {child.admit.server}"
-        )
+        raise errors.NotAllowedError(f"the document does not place the calling dc role on {child.admit.server}")
     master = ctx.master_domain
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
     caller = context.Caller(centre.name, child.peer, operations.ROSTER.name, "", centre)

@@ -51,9 +51,7 @@ async def list_domains(
 def _entity_view(ctx: context.RequestContext, entity: accounts.EntityRecord) -> apitypes_people.EntityView:
     placed = ctx.state.expanded.roles.get(names.RoleName(entity.role))
     server = placed.server if placed is not None and placed.running else None
-    return apitypes_people.EntityView(
-        entity.name, entity.role, server or "", entity.note, entity.made, entity.by
-    )
+    return apitypes_people.EntityView(entity.name, entity.role, server or "", entity.note, entity.made, entity.by)
 
 
 async def attach_entity(
@@ -77,9 +75,7 @@ async def attach_entity(
         if before is not None and (before.role, before.note) == (request.role, note):
             return apitypes_people.Done(text, unchanged=True)
         if before is None and len(entities) >= limits.ENTITIES_PER_DOMAIN:
-            raise errors.NoSpaceError(
-                f"domain {domain} has reached its limit of {limits.ENTITIES_PER_DOMAIN} entities"
-            )
+            raise errors.NoSpaceError(f"domain {domain} has reached its limit of {limits.ENTITIES_PER_DOMAIN} entities")
         record = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
         suffix = f" (previously attached to {before.role})" if before is not None else ""
         await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(record), text + suffix)
@@ -128,7 +124,7 @@ async def detach_entity(
     return apitypes_people.Done(text)
 
 
-# --- input of the rules of change ---------------------------------------------------------------------------------------
+# --- input of the rules of change -------------------------------------------------------------------------------------
 
 
 class DomainContents(msgspec.Struct, frozen=True):

@@ -17,14 +17,10 @@ async def check_not_last_admin(
     """Reject a change to an account if it would lock out all administrators of the master domain, by raising
     `RefusedError`. `after` is the changed account, or None if the account is removed.
     """
-    if not _is_admin_with_password(ctx, person) or (
-        after is not None and _is_admin_with_password(ctx, after)
-    ):
+    if not _is_admin_with_password(ctx, person) or (after is not None and _is_admin_with_password(ctx, after)):
         return
     others = [
-        account
-        for account in await accounts.list_accounts(ctx.store, person.domain)
-        if account.name != person.name
+        account for account in await accounts.list_accounts(ctx.store, person.domain) if account.name != person.name
     ]
     if any(_is_admin_with_password(ctx, account) for account in others) or await bootstrap_tokens(ctx):
         return
@@ -42,9 +38,7 @@ def _is_admin_with_password(ctx: context.RequestContext, person: accounts.Person
     return administrates and bool(person.password)
 
 
-async def check_import(
-    ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]
-) -> None:
+async def check_import(ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]) -> None:
     """Raise `RefusedError` if importing the accounts in `new` would leave no administrator who can log in."""
     after = {person.name: person for person in (*await accounts.list_accounts(ctx.store, domain), *new)}
     if (
@@ -58,8 +52,7 @@ async def check_import(
 async def check_login_possible(ctx: context.RequestContext) -> None:
     """Raise `RefusedError` if no administrator of the master domain has a password."""
     if not any(
-        _is_admin_with_password(ctx, person)
-        for person in await accounts.list_accounts(ctx.store, ctx.master_domain)
+        _is_admin_with_password(ctx, person) for person in await accounts.list_accounts(ctx.store, ctx.master_domain)
     ):
         raise errors.RefusedError(
             "the one-time secret cannot be revoked, because no other administrator of the master domain can log in",

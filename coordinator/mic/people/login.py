@@ -137,9 +137,7 @@ async def logout(
         ctx.require_writable()
         account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in account_tokens if token.id == caller.person.token]
-        await stored_accounts.commit(
-            ctx, caller, stored_accounts.delete_operations(own), f"{caller.name} logged out"
-        )
+        await stored_accounts.commit(ctx, caller, stored_accounts.delete_operations(own), f"{caller.name} logged out")
     return apitypes_people.Done(f"{caller.name} is logged out")
 
 

@@ -1,8 +1,8 @@
 """Saves the counts of failed logins in the store, so that a coordinator failover does not reset the limits.
 
-The counts are stored as one small value, in which each list has at most `login_limits.KEPT_MOST` entries. The value is written
-shortly after a failed attempt, and the write never delays a request. A failover can therefore lose the attempts of
-the last `KEEP_S` seconds.
+The counts are stored as one small value, in which each list has at most `login_limits.KEPT_MOST` entries. The value is
+written shortly after a failed attempt, and the write never delays a request. A failover can therefore lose the attempts
+of the last `KEEP_S` seconds.
 """
 
 import anyio
@@ -39,7 +39,9 @@ class _SaveSchedule:
 
     marks = 0
     due: float | None = None
-    """When the next save is due, in event loop time. `save` is also called earlier, for example after a failed login."""
+    """When the next save is due, in event loop time. `save` is also called earlier, for example after a
+    failed login.
+    """
 
 
 async def save(ctx: context.RequestContext) -> float:

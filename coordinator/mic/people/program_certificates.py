@@ -20,9 +20,7 @@ from coordinator.trust import authority, certificates
 DAY_S = 86400.0
 
 
-def issue(
-    ctx: context.RequestContext, caller: context.Caller, record: accounts.TokenRecord, public: bytes
-) -> str:
+def issue(ctx: context.RequestContext, caller: context.Caller, record: accounts.TokenRecord, public: bytes) -> str:
     """Issue a client certificate that represents a token and expires with it, and return the certificate as PEM.
     `public` is the program's public key.
     """
@@ -73,9 +71,7 @@ def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
         result = certificates.program_identity(x509.load_pem_x509_certificate(data))
         if result is None or result.token != token:
             return False
-        has_valid_mark = hmac.compare_digest(
-            result.mark, authority.token_certificate_hmac(ctx.deps.authority, token)
-        )
+        has_valid_mark = hmac.compare_digest(result.mark, authority.token_certificate_hmac(ctx.deps.authority, token))
         return has_valid_mark or any(certificates.is_signed_by(data, root) for root in roots)
     except certificates.UNREADABLE:
         return False

@@ -21,7 +21,8 @@ def to_stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
     text = limit.site + limit.label
     if len(text) > LIMIT_CHARACTERS or not text.isprintable():
         raise errors.UsageError(
-            f"the list of the account's sites is too long or contains unprintable characters: it must be a single line of at most {LIMIT_CHARACTERS} characters",
+            "the list of the account's sites is too long or contains unprintable characters: it must be a single "
+            f"line of at most {LIMIT_CHARACTERS} characters",
             hint="select the sites with a name pattern or a label",
         )
     return accounts.Sites(",".join(name_lists.split(limit.site)), ",".join(name_lists.split(limit.label)))
@@ -36,13 +37,9 @@ def parse_requested(ctx: context.RequestContext, limit: people.SiteLimit | None)
         return None
     for pattern in sites.names.split(",") if sites.names else ():
         if not pattern or not visibility.sites_within(document, accounts.Sites(names=pattern)):
-            hint = findings.suggest(
-                pattern[:64], document.sites, "run `tiercast sites` to see the existing sites"
-            )
+            hint = findings.suggest(pattern[:64], document.sites, "run `tiercast sites` to see the existing sites")
             raise errors.NotFoundError(f"there is no site {pattern[:64]!r}", hint=hint)
-    known = sorted(
-        {f"{key}={value}" for site in document.sites.values() for key, value in site.labels.items()}
-    )
+    known = sorted({f"{key}={value}" for site in document.sites.values() for key, value in site.labels.items()})
     for condition in sites.labels.split(",") if sites.labels else ():
         label = condition.replace("!=", "=", 1)  # a typing error after `!=` would select every site
         if not label or not visibility.sites_within(document, accounts.Sites(labels=label)):

@@ -104,9 +104,7 @@ def _check_sso_session_limit(every: tuple[accounts.TokenRecord, ...], deleted_id
         )
 
 
-def _logins_to_evict(
-    person: accounts.PersonRecord, own: list[accounts.TokenRecord]
-) -> list[accounts.TokenRecord]:
+def _logins_to_evict(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) -> list[accounts.TokenRecord]:
     """If the account has reached its token limit, return its oldest login token, which the new token replaces.
     Raises `RefusedError` if there is no login token to replace.
     """
@@ -116,7 +114,9 @@ def _logins_to_evict(
     if not logins:
         raise errors.RefusedError(
             f"{person.name} has reached the limit of {limits.TOKENS_PER_PERSON} tokens per account",
-            hint="list the tokens with `tiercast admin token list`, and revoke one with `tiercast admin token revoke ID`",
+            hint=(
+                "list the tokens with `tiercast admin token list`, and revoke one with `tiercast admin token revoke ID`"
+            ),
         )
     return logins[:1]
 
@@ -164,7 +164,8 @@ async def create(
         rank = accounts.rank(request.role) if request.role else person.rank
         if rank > person.rank:
             raise errors.UsageError(
-                f"cannot create a token with the role {rank.label}, because {person.name} only has the role {person.rank.label}"
+                f"cannot create a token with the role {rank.label}, because {person.name} only has the role "
+                f"{person.rank.label}"
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
@@ -197,9 +198,7 @@ async def _missing_team_account(
     if not scopes.deployed_applications(parse_scopes(request.scopes)):
         return None
     if domain != ctx.master_domain:
-        raise errors.UsageError(
-            f"only accounts of the master domain {ctx.master_domain} can deploy applications"
-        )
+        raise errors.UsageError(f"only accounts of the master domain {ctx.master_domain} can deploy applications")
     name = request.name
     if not name or name.startswith(sso.NAME_PREFIX) or await accounts.find(ctx.store, domain, name):
         return None
@@ -274,7 +273,8 @@ async def list_tokens(
     return apitypes_people.TokensView(
         tuple(
             apitypes_people.TokenView(
-                token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)), _note(token),
+                token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)),
+                _note(token),
                 token.made, token.by, token.expires, token.is_expired(wall),
             )
             for token in sorted(result, key=lambda token: (token.domain, token.name, token.made))

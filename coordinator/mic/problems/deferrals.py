@@ -64,9 +64,7 @@ class Queue:
         """Return the addresses for which the next e-mail of a group must queue behind an earlier one."""
         return {address for mail in self.mails.values() if mail.group == group for address in mail.to}
 
-    def add(
-        self, mail: DeferredMail, attempted: Collection[str], result: outbox.Result, now: float
-    ) -> outbox.Result:
+    def add(self, mail: DeferredMail, attempted: Collection[str], result: outbox.Result, now: float) -> outbox.Result:
         """Queue an e-mail that the server has processed for the `attempted` addresses, if any address still needs it.
         Return the result without the deferrals. If every address was rejected, the message counts as undelivered.
         """

@@ -46,9 +46,7 @@ def encode(
             return msgspec.json.encode(_alertmanager_api_alerts(receiver, system, message, web_url, wall))
         case "slack":
             text = _slack_text(_lines_within_limit(message, web_url, _slack_text, SLACK_BYTES))
-            return msgspec.json.encode(
-                {"text": text, "mrkdwn": False, "unfurl_links": False, "unfurl_media": False}
-            )
+            return msgspec.json.encode({"text": text, "mrkdwn": False, "unfurl_links": False, "unfurl_media": False})
         case "teams":
             return _teams_card(_lines_within_limit(message, web_url, _paragraphs, TEAMS_BYTES))
         case "email":
@@ -59,9 +57,7 @@ def encode(
 # --- Alertmanager ---------------------------------------------------------------------------------------------------
 
 
-def _alertmanager_webhook_body(
-    name: str, system: str, message: outbox.Message, web_url: str
-) -> dict[str, object]:
+def _alertmanager_webhook_body(name: str, system: str, message: outbox.Message, web_url: str) -> dict[str, object]:
     """Return what Alertmanager sends to a webhook (version 4)."""
     notices = sorted(message.notices, key=lambda one: not one.needs_sending)
     notices = notices[: BRIEF_ALERTS if message.is_brief else ALERTS]

@@ -32,12 +32,12 @@ _T = TypeVar("_T")
 
 
 async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Result:
-    """Send an encoded e-mail to the addresses in `receiver.to`, and return the result. Raises `connections.ServiceRequestError`."""
+    """Send an encoded e-mail to the addresses in `receiver.to`, and return the result. Raises
+    `connections.ServiceRequestError`.
+    """
     parts = urllib.parse.urlsplit(url)
     if parts.username and receiver.insecure_skip_verify:
-        return outbox.Result(
-            "a password needs a verified certificate; replace `insecure_skip_verify` with `ca`"
-        )
+        return outbox.Result("a password needs a verified certificate; replace `insecure_skip_verify` with `ca`")
     try:
         with contextlib.ExitStack() as stack:
             session = await _open(parts, receiver, stack)
@@ -56,7 +56,9 @@ async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Re
 
 
 async def _run_step(name: str, timeout_s: float, step: Callable[[], _T]) -> _T:
-    """Run one blocking step of the dialogue. A step may take minutes, so it does not count against the shared threads."""
+    """Run one blocking step of the dialogue. A step may take minutes, so it does not count against the
+    shared threads.
+    """
     with anyio.move_on_after(timeout_s):
         return await anyio.to_thread.run_sync(step, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
     raise connections.ServiceRequestError(f"it did not respond to {name} within {timeout_s:g} s")
@@ -67,9 +69,7 @@ class _Session(smtplib.SMTP):
 
     def __init__(self, host: str, connection: socket.socket, implicit_tls: ssl.SSLContext | None) -> None:
         self._connection, self._implicit_tls = connection, implicit_tls
-        super().__init__(
-            host, smtplib.SMTP_PORT
-        )  # the port is unused, but keeps an IPv6 address in one piece
+        super().__init__(host, smtplib.SMTP_PORT)  # the port is unused, but keeps an IPv6 address in one piece
 
     def _get_socket(self, host: str, _port: int, _timeout_s: float) -> socket.socket:
         if self._implicit_tls is None:
@@ -105,15 +105,9 @@ async def _open(
 ) -> smtplib.SMTP:
     host, is_encrypted = url.hostname or "", url.scheme == "smtps"
     port = url.port or (smtplib.SMTP_SSL_PORT if is_encrypted else smtplib.SMTP_PORT)
-    connection = stack.enter_context(
-        await _run_step("the connection", COMMAND_S, lambda: _connect(host, port))
-    )
-    closing = stack.enter_context(
-        contextlib.ExitStack()
-    )  # closing a session waits for the thread that reads from it
-    stack.callback(
-        _abort_blocked_socket, stack.enter_context(connection.dup())
-    )  # TLS takes the original over
+    connection = stack.enter_context(await _run_step("the connection", COMMAND_S, lambda: _connect(host, port)))
+    closing = stack.enter_context(contextlib.ExitStack())  # closing a session waits for the thread that reads from it
+    stack.callback(_abort_blocked_socket, stack.enter_context(connection.dup()))  # TLS takes the original over
     needs_trust = bool(url.username or receiver.ca)
     is_verified = needs_trust or not (receiver.insecure_skip_verify or _is_loopback(connection))
     tls = await anyio.to_thread.run_sync(functools.partial(_tls_context, receiver, is_verified=is_verified))
@@ -130,16 +124,12 @@ async def _open(
     if url.username:
         user, password = urllib.parse.unquote(url.username), urllib.parse.unquote(url.password or "")
         if not (user + password).isascii():
-            raise connections.ServiceRequestError(
-                "the user name and the password must consist of ASCII characters"
-            )
+            raise connections.ServiceRequestError("the user name and the password must consist of ASCII characters")
         await _run_step("AUTH", COMMAND_S, lambda: session.login(user, password))
     return session
 
 
-async def _run_mail_transaction(
-    session: smtplib.SMTP, receiver: receivers.Receiver, body: bytes
-) -> outbox.Result:
+async def _run_mail_transaction(session: smtplib.SMTP, receiver: receivers.Receiver, body: bytes) -> outbox.Result:
     options = [f"size={len(body)}"] if session.has_extn("size") else []
     code, _text = await _run_step("MAIL", COMMAND_S, lambda: session.mail(receiver.sender, options))
     if not _is_positive(code):

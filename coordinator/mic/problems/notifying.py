@@ -37,9 +37,7 @@ class _Stored:
         """Keyed by `RECEIVER/PROBLEM`."""
         self.deferred = saving.PrefixRecordStore(DEFERRED_PREFIX, deferrals.DeferredMail)
         """Keyed by `RECEIVER/NUMBER`."""
-        self.destinations = saving.PrefixRecordStore(
-            alert_destinations.PREFIX, alert_destinations.Destination
-        )
+        self.destinations = saving.PrefixRecordStore(alert_destinations.PREFIX, alert_destinations.Destination)
         self.removed: dict[str, outbox.ReceiverOutbox] = {}
         self.is_loaded = False
 
@@ -89,9 +87,7 @@ async def _save(ctx: context.RequestContext) -> None:
     boxes = {**stored.removed, **ctx.component(outbox.Outboxes)}
     notices = {f"{name}/{key}": one for name, box in boxes.items() for key, one in box.notices.items()}
     deferred = {f"{name}/{key}": one for name, queue in queues.items() for key, one in queue.mails.items()}
-    destinations = {
-        name: alert_destinations.describe(box.receiver) for name, box in boxes.items() if box.notices
-    }
+    destinations = {name: alert_destinations.describe(box.receiver) for name, box in boxes.items() if box.notices}
     await stored.deferred.save(ctx, deferred)
     await stored.destinations.save(ctx, {name: one for name, one in destinations.items() if one})
     await stored.notices.save(ctx, notices)
@@ -119,9 +115,7 @@ def _update_notices(ctx: context.RequestContext) -> None:
     boxes, removed = ctx.component(outbox.Outboxes), ctx.component(_Stored).removed
     entries, wall = ctx.component(tracking.Tracker).register.entries, ctx.clock.wall()
     is_complete = not tracking.is_warming_up(ctx)
-    given_up = {
-        name: box.update_notices(entries, wall, is_complete=is_complete) for name, box in boxes.items()
-    }
+    given_up = {name: box.update_notices(entries, wall, is_complete=is_complete) for name, box in boxes.items()}
     for name, box in tuple(removed.items()):
         target = box.receiver.url, box.receiver.format  # a renamed receiver takes the alerts over
         successors = (one for one in boxes.values() if (one.receiver.url, one.receiver.format) == target)
@@ -183,9 +177,7 @@ def _encoder(
 ) -> Callable[[], bytes]:
     """Return a function that encodes a message once, so that `_send` can report a failure to encode it."""
     return functools.cache(
-        lambda: formats.encode(
-            name, receiver, ctx.deps.cluster, message, _web_url(ctx, receiver), ctx.clock.wall()
-        )
+        lambda: formats.encode(name, receiver, ctx.deps.cluster, message, _web_url(ctx, receiver), ctx.clock.wall())
     )
 
 

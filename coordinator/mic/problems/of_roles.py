@@ -35,9 +35,7 @@ _HANDOVER = frozenset({"stopping", long_stops.DRAINING, "waits_for_mic"})
 class Site:
     """The roles of one site. `acks` holds the current acks of its connected servers."""
 
-    def __init__(
-        self, ctx: context.RequestContext, acks: Mapping[names.ServerName, messages.AckState]
-    ) -> None:
+    def __init__(self, ctx: context.RequestContext, acks: Mapping[names.ServerName, messages.AckState]) -> None:
         self._ctx, self._acks = ctx, acks
         self._ready_sets: set[str] | None = None
 
@@ -68,15 +66,9 @@ class Site:
         if ack.serves:
             return problems.WARNING, "runs with earlier parameters"
         if ack.outcome is not messages.Outcome.OK:
-            is_running = (
-                ack.health == role.Health.DEGRADED and placed is not None and placed.type in _OWN_TYPES
-            )
+            is_running = ack.health == role.Health.DEGRADED and placed is not None and placed.type in _OWN_TYPES
             return problems.CRITICAL, "is degraded" if is_running else "has failed"
-        if (
-            ack.code == role.PROBE_FAILED
-            and placed is not None
-            and self._has_no_serving_replica(server, placed)
-        ):
+        if ack.code == role.PROBE_FAILED and placed is not None and self._has_no_serving_replica(server, placed):
             return problems.CRITICAL, "is degraded, and its site has no ready replica"
         return problems.WARNING, "is degraded"
 
@@ -85,19 +77,11 @@ class Site:
     ) -> tuple[str, str] | None:
         if placed is not None and placed.type in _OWN_TYPES:
             return None
-        if (
-            placed is not None
-            and placed.contest
-            and (ack.code in _HANDOVER or self._is_standby(server, placed))
-        ):
+        if placed is not None and placed.contest and (ack.code in _HANDOVER or self._is_standby(server, placed)):
             return None  # the group has a problem if it needs one
         if ack.outage == messages.UNPLANNED:
             return problems.CRITICAL, "is down"
-        if (
-            placed is None
-            or _readiness(placed).get("done")
-            or not self._has_no_serving_replica(server, placed)
-        ):
+        if placed is None or _readiness(placed).get("done") or not self._has_no_serving_replica(server, placed):
             return None
         has_own_limit = "start_timeout" in placed.params or "after" in _readiness(placed)
         if ack.outage == messages.SLOW_START and not has_own_limit:
@@ -127,9 +111,7 @@ class Site:
 
 def _is_down(name: names.RoleName, ack: messages.AckState) -> bool:
     """Return whether a server lists a role as not serving. A role is listed after a few seconds at the latest."""
-    return any(
-        one.role == name and one.level is not messages.Level.READY and not one.serves for one in ack.roles
-    )
+    return any(one.role == name and one.level is not messages.Level.READY and not one.serves for one in ack.roles)
 
 
 def _readiness(placed: expansion.PlacedRole) -> Mapping[str, object]:

@@ -1,5 +1,5 @@
-"""Finds the problems of the sites: offline servers, failed roles and jobs, standby groups, disks, clocks and the servers'
-certificates. Everything comes from the state in memory.
+"""Finds the problems of the sites: offline servers, failed roles and jobs, standby groups, disks, clocks and the
+servers' certificates. Everything comes from the state in memory.
 
 Invariant: an offline site has exactly one problem, and a server that is not installed has none.
 """
@@ -64,9 +64,7 @@ class SiteObservation:
         sites: dict[str, list[names.ServerId]] = {}
         for server, item in self._observed.targets.items():
             sites.setdefault(item.site, []).append(server)
-        self.found = [
-            problem for site, servers in sites.items() for problem in self._site_problems(site, servers)
-        ]
+        self.found = [problem for site, servers in sites.items() for problem in self._site_problems(site, servers)]
         self.found += (
             *self._job_problems(),
             *self._unprotected_group_problems(),
@@ -87,8 +85,8 @@ class SiteObservation:
         return problem.kind != problems.SERVER_OFFLINE and problem.server in self._unreported
 
     def should_stay_listed(self, problem: _Problem) -> bool:
-        """Return whether an earlier problem of a group stays listed. The group's state is unknown, and no offline server
-        of its site shows the operator that something is wrong.
+        """Return whether an earlier problem of a group stays listed. The group's state is unknown, and no offline
+        server of its site shows the operator that something is wrong.
         """
         is_explained = problem.site in self._offline_sites or problem.site in self._incomplete_sites
         return problem.id in self._unknown_groups and not is_explained
@@ -98,9 +96,7 @@ class SiteObservation:
         online = [server for server in servers if facts[server].links]
         absent = [server for server in servers if not facts[server].links]
         self._unreported.update(self._observed.targets[server].name for server in absent)
-        offline = [
-            one for one in absent if health.server_condition(self._ctx, one).presence == conditions.OFFLINE
-        ]
+        offline = [one for one in absent if health.server_condition(self._ctx, one).presence == conditions.OFFLINE]
         if not online and any(not self._observed.targets[server].leaving for server in offline):
             self._offline_sites.add(site)
             yield self._offline_site(site, offline)
@@ -118,9 +114,7 @@ class SiteObservation:
 
     def _with_location(self, problem: _Problem, site: str, server: str) -> _Problem:
         is_silenced, owners = server in self._in_maintenance, self._applications(names.RoleName(problem.role))
-        return msgspec.structs.replace(
-            problem, site=site, server=server, silenced=is_silenced, applications=owners
-        )
+        return msgspec.structs.replace(problem, site=site, server=server, silenced=is_silenced, applications=owners)
 
     def _applications(self, name: names.RoleName) -> tuple[str, ...]:
         """Return the application of a role, or nothing if the active document has no applications or no such role."""
@@ -199,9 +193,7 @@ class SiteObservation:
         until, wall = 0.0 if reading is None else reading.certificate_until, self._ctx.clock.wall()
         if code == messages.EXPIRED or 0 < until < wall + CERTIFICATE_S:
             cause = (
-                "it has expired, and"
-                if code == messages.EXPIRED
-                else f"it is valid until {format_date(until)}, and"
+                "it has expired, and" if code == messages.EXPIRED else f"it is valid until {format_date(until)}, and"
             )
             summary = f"the certificate of {name} needs renewal"
             yield _machine_problem(
@@ -251,11 +243,7 @@ class SiteObservation:
         is_slow = now - max(facts.since, observed.activated, draining.get(server, 0.0)) > STUCK_S
         if is_slow and restarts.wait_reason(ack) is restarts.Reason.DATA:
             return problems.WARNING, f"{name} keeps an earlier revision to protect data", ack.detail
-        if (
-            is_slow
-            and not is_explained
-            and health.server_condition(self._ctx, server).progress == conditions.CHANGING
-        ):
+        if is_slow and not is_explained and health.server_condition(self._ctx, server).progress == conditions.CHANGING:
             cause = restart_status.with_release_name(self._ctx, server, observed.reason(server))
             return problems.WARNING, f"{name} has not finished a change", cause
         return None
@@ -318,11 +306,7 @@ class SiteObservation:
         is_changing, now = False, self._ctx.clock.monotonic()
         for name in servers:
             server, ack = self._reports.get(name, (None, None))
-            if (
-                server is None
-                or ack is None
-                or any(role_states.from_ack(one).is_problem for one in ack.roles)
-            ):
+            if server is None or ack is None or any(role_states.from_ack(one).is_problem for one in ack.roles):
                 return False
             facts, progress = (
                 self._observed.facts[server],
@@ -340,9 +324,7 @@ def _current_ack(facts: convergence.Facts) -> messages.AckState | None:
     return ack if ack is not None and facts.heard and ack.epoch in facts.links.values() else None
 
 
-def _machine_problem(
-    kind: str, server: str, severity: str, summary: str, cause: str, part: str = ""
-) -> _Problem:
+def _machine_problem(kind: str, server: str, severity: str, summary: str, cause: str, part: str = "") -> _Problem:
     return _Problem(f"{kind}/{server}{part}", kind, severity, summary, cause, f"tiercast describe {server}")
 
 
@@ -362,16 +344,12 @@ def _backlog_problem(server: str, known: backlog.Backlog | None) -> _Problem | N
         severity, state = problems.CRITICAL, "is full"
     elif known.damaged_files:
         state = "is damaged"
-        cause = (
-            known.cause or "some entries are unreadable; inspect and delete the files `outbox/*/*.damaged`"
-        )
+        cause = known.cause or "some entries are unreadable; inspect and delete the files `outbox/*/*.damaged`"
     return _machine_problem(problems.OUTBOX, server, severity, f"the outbox of {server} {state}", cause)
 
 
 def _wrong_clock(server: str, cause: str) -> _Problem:
-    return _machine_problem(
-        problems.CLOCK, server, problems.WARNING, f"the clock of {server} is wrong", cause
-    )
+    return _machine_problem(problems.CLOCK, server, problems.WARNING, f"the clock of {server} is wrong", cause)
 
 
 def _describe_clock_offset(reading: machine_facts.Reading, *, is_masked: bool) -> str:
@@ -392,9 +370,7 @@ def _disk_problems(server: str, reading: machine_facts.Reading) -> Iterator[_Pro
             severity = problems.CRITICAL if is_read_only or not disk.free_bytes else problems.WARNING
             cause = f"the file system rejects writes, with {disk.summary}" if is_read_only else disk.summary
             summary = f"the disk {disk.mount} of {server} is {disk.label}"
-            yield _machine_problem(
-                problems.DISK, server, severity, summary, cause, f"/{disk.mount.lstrip('/')}"
-            )
+            yield _machine_problem(problems.DISK, server, severity, summary, cause, f"/{disk.mount.lstrip('/')}")
 
 
 def expiry_severity(until: float, wall: float) -> str:

@@ -1,4 +1,6 @@
-"""Finds the problems that concern the whole system: its rollout, backups, certificate authority, store and receivers."""
+"""Finds the problems that concern the whole system: its rollout, backups, certificate authority, store and
+receivers.
+"""
 
 import functools
 from collections.abc import Iterator
@@ -119,9 +121,7 @@ def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, st
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
 
 
-def _of_store(
-    ctx: context.RequestContext, store: port.StoreStatus | None
-) -> Iterator[tuple[str, str, str, str, str]]:
+def _of_store(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[tuple[str, str, str, str, str]]:
     status = "tiercast store status"
     if ctx.recovery:
         yield "recovery", problems.CRITICAL, "the store needs recovery", ctx.recovery, status
@@ -156,9 +156,7 @@ def _of_store(
         yield "members", problems.WARNING, "the store may not survive another failure", cause, status
 
 
-def _of_database(
-    ctx: context.RequestContext, store: port.StoreStatus
-) -> Iterator[tuple[str, str, str, str, str]]:
+def _of_database(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[tuple[str, str, str, str, str]]:
     """Yield a problem if the database of a store in etcd is nearly full, or if its size is unknown."""
     if not isinstance(ctx.store, port.External):
         return

@@ -130,16 +130,13 @@ class ReceiverOutbox:
         is_own = problem.id == f"{problems.RECEIVER}/{self.name}"
         is_severe = problem.severity in {problems.CRITICAL, receiver.severity}
         is_selected = not receiver.sites or any(
-            problem.site and pattern and selection.matches(problem.site, pattern)
-            for pattern in receiver.sites
+            problem.site and pattern and selection.matches(problem.site, pattern) for pattern in receiver.sites
         )
         if receiver.applications and set(receiver.applications).isdisjoint(problem.applications):
             return False
         return entry.is_listed and is_severe and is_selected and not (problem.silenced or is_own)
 
-    def update_notices(
-        self, entries: Mapping[str, register.Entry], wall: float, *, is_complete: bool = True
-    ) -> int:
+    def update_notices(self, entries: Mapping[str, register.Entry], wall: float, *, is_complete: bool = True) -> int:
         """Update the notices from the open problems, and return how many undelivered notices were given up. Unless
         `entries` is known to be complete, no problem ends.
         """
@@ -172,7 +169,9 @@ class ReceiverOutbox:
         return given_up
 
     def resolve_all(self, inherited: Collection[str], wall: float) -> int:
-        """Replace `update_notices` for a removed receiver: end every problem that it may know, except those in `inherited`."""
+        """Replace `update_notices` for a removed receiver: end every problem that it may know, except those in
+        `inherited`.
+        """
         self.notices = {key: one for key, one in self.notices.items() if one.group and key not in inherited}
         return self.update_notices({}, wall)
 
@@ -257,9 +256,7 @@ class ReceiverOutbox:
             if sent.is_resolved:
                 del self.notices[key]  # if the problem is open again, it is reported anew
             else:
-                self.notices[key] = msgspec.structs.replace(
-                    known, is_sent=True, changed=known.ended or known.changed
-                )
+                self.notices[key] = msgspec.structs.replace(known, is_sent=True, changed=known.ended or known.changed)
 
     def record_failure(self, cause: str, now: float, *, is_rejected: bool = False) -> None:
         """Record that the message was not delivered, and schedule its next attempt. A rejected message is repeated
@@ -276,9 +273,7 @@ class ReceiverOutbox:
         else:
             delay_s = FIRST_RETRY_S
         rejections = before.rejections + is_rejected
-        self._failures[message.group] = _DeliveryFailure(
-            cause, before.attempts + 1, rejections, now + delay_s
-        )
+        self._failures[message.group] = _DeliveryFailure(cause, before.attempts + 1, rejections, now + delay_s)
         if message.group in self._due:  # one lost heartbeat should not trip the switch
             self._due[message.group] = min(self._due[message.group], now + delay_s)
 

@@ -40,9 +40,7 @@ class PrefixRecordStore(Generic[_Record]):
 
     async def save(self, ctx: context.RequestContext, wanted: Mapping[str, _Record]) -> None:
         """Write the records that have changed, and delete those that `wanted` lacks."""
-        keys = iter(
-            sorted(key for key in {*wanted, *self._stored} if wanted.get(key) != self._stored.get(key))
-        )
+        keys = iter(sorted(key for key in {*wanted, *self._stored} if wanted.get(key) != self._stored.get(key)))
         while ctx.is_writable and (batch := tuple(itertools.islice(keys, AT_ONCE))):
             if not await self._commit(ctx, {key: wanted.get(key) for key in batch}):
                 return

@@ -58,9 +58,7 @@ def lines(
     while True:
         result = [_line(one, web_url, is_brief=message.is_brief) for one in updates[:described]]
         for label, is_resolved in (("more problems", False), ("also resolved", True)):
-            if rest := [
-                _subject(one.problem) for one in updates[described:] if one.is_resolved is is_resolved
-            ]:
+            if rest := [_subject(one.problem) for one in updates[described:] if one.is_resolved is is_resolved]:
                 result.append((f"{label}: {wording.listing(rest, named)}", link(web_url)))
         if remaining := len(message.notices) - len(updates):
             result.append((f"still open: {wording.count(remaining, 'other problem')}", ""))
@@ -75,7 +73,9 @@ def lines(
 def _line(notice: outbox.Notice, web_url: str, *, is_brief: bool) -> tuple[str, str]:
     problem, text = notice.problem, title_with_severity(notice)
     if not notice.is_resolved:
-        text += f": {outbox.OMITTED if is_brief else _defuse_links(problem.cause)} (run: {sanitize_line(problem.command)})"
+        text += (
+            f": {outbox.OMITTED if is_brief else _defuse_links(problem.cause)} (run: {sanitize_line(problem.command)})"
+        )
     return text, link(web_url, problem)
 
 

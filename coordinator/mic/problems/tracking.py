@@ -59,22 +59,16 @@ def current(
         for one in (*survey.found, *of_system.find_problems(ctx, tracker.store))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
-    found += (
-        one.problem for one in known.values() if one.is_listed and survey.should_stay_listed(one.problem)
-    )
+    found += (one.problem for one in known.values() if one.is_listed and survey.should_stay_listed(one.problem))
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())
     listed = (one for one in tracker.register.listed_problems() if sites is None or one.site in sites)
-    return [
-        one for one in listed if not (application and one.applications) or application in one.applications
-    ]
+    return [one for one in listed if not (application and one.applications) or application in one.applications]
 
 
 def still_open(ctx: context.RequestContext) -> list[problems.OpenProblem]:
     """Observe the system, and return all open problems, including those whose subject cannot be observed now."""
     listed, observed = current(ctx), ctx.convergence
-    in_maintenance = {
-        observed.targets[server].name for server in observed.in_maintenance if server in observed.targets
-    }
+    in_maintenance = {observed.targets[server].name for server in observed.in_maintenance if server in observed.targets}
     unlisted = (one.problem for one in ctx.component(Tracker).register.entries.values() if not one.is_listed)
     return [
         *listed,

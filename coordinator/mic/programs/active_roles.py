@@ -47,7 +47,9 @@ _SharedRequest = server_requests.SharedRequest[activity.Decisions]
 
 
 class _GroupDescription(msgspec.Struct, frozen=True):
-    """One standby group's part of the `failover.FailoverState`, which stays valid as long as the group's `rest` lasts."""
+    """One standby group's part of the `failover.FailoverState`, which stays valid as long as the group's
+    `rest` lasts.
+    """
 
     rest: coordinating.IdlePeriod | None
     record: records.Record
@@ -92,9 +94,7 @@ class ActiveRoles:
             await self._load_votes(ctx.require_writable())
         if self._revisions.have_changed or anyio.current_time() >= self._next_turn:
             await self.run_pass(tasks)
-            self._next_turn = anyio.current_time() + (
-                ticks.delay_s(TURN_S) if self._machine.sets_of else EVERY_S
-            )
+            self._next_turn = anyio.current_time() + (ticks.delay_s(TURN_S) if self._machine.sets_of else EVERY_S)
         return max(0.0, self._next_turn - anyio.current_time())
 
     async def run_pass(self, tasks: anyio.abc.TaskGroup) -> None:
@@ -110,9 +110,7 @@ class ActiveRoles:
         if not standby_groups and not machine.participants:
             return
         fleet = self._current_fleet()
-        failover_state.requests = {
-            name: one for name, one in failover_state.requests.items() if one.until > now
-        }
+        failover_state.requests = {name: one for name, one in failover_state.requests.items() if one.until > now}
         identities = self._names.inverse()
         requests = {
             identities.set(name): msgspec.structs.replace(one.request, to=identities.instance(one.request.to))
@@ -123,9 +121,7 @@ class ActiveRoles:
         messages = {}
         for server, sets in machine.sets_of.items():
             is_steady = all(name in machine.resting for name in sets)
-            is_urgent = any(
-                name in changed or machine.participants[name].is_decision_in_progress for name in sets
-            )
+            is_urgent = any(name in changed or machine.participants[name].is_decision_in_progress for name in sets)
             is_due = is_urgent or is_poll_due(self._polled_at.get(server, 0.0), now, is_steady=is_steady)
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
                 messages[server] = (boot, machine.message(server, boot, now))
@@ -188,16 +184,11 @@ class ActiveRoles:
             self._machine.resting.get(identity),
             record,
             view,
-            {
-                (one.server, one.role): state
-                for one, state in succession.displayed_states(record, view).items()
-            },
+            {(one.server, one.role): state for one, state in succession.displayed_states(record, view).items()},
             explanations.wait_reason(record, view, intent),
             (
                 site,
-                ""
-                if standby_group is None
-                else electorate.coordinator_dependency_reason(standby_group, record, fleet),
+                "" if standby_group is None else electorate.coordinator_dependency_reason(standby_group, record, fleet),
             ),
             protection.describe(
                 record, protection.mark_missing_sync_commands(view, self._ctx.state.expanded), site or ""
@@ -243,15 +234,11 @@ class ActiveRoles:
             contacts = {}
             for name, admission in admissions.items():
                 entry = document.servers.get(name)
-                address = (
-                    "" if entry is None else entry.interfaces.get(expansion.control_interface(entry), "")
-                )
+                address = "" if entry is None else entry.interfaces.get(expansion.control_interface(entry), "")
                 contacts[name] = records.Contact(name, admission.server_id, address)
             by_site: dict[names.SiteName, list[names.ServerName]] = {}
             for name, site in sorted(topology.site_by_server(document).items()):
-                if (
-                    expansion.control_address(document.servers[name]) != model.AUTO
-                ):  # voters connect to each other
+                if expansion.control_address(document.servers[name]) != model.AUTO:  # voters connect to each other
                     by_site.setdefault(site, []).append(name)
             self._fleet = content, expanded, electorate.Fleet(contacts, by_site, self._machine.can_vote)
         for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
@@ -259,9 +246,7 @@ class ActiveRoles:
                 del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
         in_maintenance, known = self._ctx.convergence.in_maintenance, self._fleet[2].contacts
         maintenance = {
-            name
-            for name in self._machine.sets_of
-            if name in known and known[name].server_id in in_maintenance
+            name for name in self._machine.sets_of if name in known and known[name].server_id in in_maintenance
         }
         return msgspec.structs.replace(self._fleet[2], maintenance=maintenance)
 
@@ -278,11 +263,7 @@ class ActiveRoles:
         groups: dict[tuple[str, ...], list[names.ServerName]] = {}
         for server in messages:
             ack = self._ctx.servers.ack(fleet.contacts[server].server_id)
-            if (
-                ack is not None
-                and ack.speaks >= activity.SHARED_PROTOCOL
-                and self._machine.can_vote.get(server)
-            ):
+            if ack is not None and ack.speaks >= activity.SHARED_PROTOCOL and self._machine.can_vote.get(server):
                 groups.setdefault(tuple(self._machine.sets_of[server]), []).append(server)
         shared: dict[names.ServerName, _SharedRequest] = {}
         for servers in groups.values():
@@ -300,17 +281,13 @@ class ActiveRoles:
         ctx, server = self._ctx, contact.server
         decisions = tuple(decision for group_decisions in message.decisions for decision in group_decisions)
 
-        def request(
-            server_id: names.ServerId, _boot: int, number: orders.CommandSequenceNumber
-        ) -> activity.Decisions:
+        def request(server_id: names.ServerId, _boot: int, number: orders.CommandSequenceNumber) -> activity.Decisions:
             # `heard_s` is valid only for the run of the agent that `boot` identifies.
             return activity.Decisions(
                 server_id, boot, number, message.heard_s, decisions, reports=records.encode(message.reports)
             )
 
-        answer = await ctx.servers.try_call(
-            operations.ACTIVITY, contact.server_id, shared or request, ANSWER_S
-        )
+        answer = await ctx.servers.try_call(operations.ACTIVITY, contact.server_id, shared or request, ANSWER_S)
         self._polling.discard(server)
         if isinstance(answer, server_requests.Failure):
             if answer.is_unsupported:  # release 0.1.0 does not know the request
@@ -327,9 +304,7 @@ class ActiveRoles:
             for item in (await ctx.store.scan(keys.VOTES)).items:
                 self._stored[item.key.removeprefix(keys.VOTES).decode()] = records.VOTE.decode(item.value)
             for item in (await ctx.store.scan(keys.ACTIVE)).items:
-                holders[item.key.removeprefix(keys.ACTIVE).decode()] = state_records.HOLDER.decode(
-                    item.value
-                ).instance
+                holders[item.key.removeprefix(keys.ACTIVE).decode()] = state_records.HOLDER.decode(item.value).instance
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             _LOG.warning("cannot read the stored votes about standbys", reason=redaction.reason(error))
         votes = {
@@ -342,20 +317,14 @@ class ActiveRoles:
 
     async def _store(self) -> None:
         ctx = self._ctx
-        changed = [
-            (name, vote) for name, vote in self._machine.votes.items() if vote != self._stored.get(name)
-        ]
+        changed = [(name, vote) for name, vote in self._machine.votes.items() if vote != self._stored.get(name)]
         for start in range(0, len(changed), SETS_PER_COMMIT):
             batch = dict(changed[start : start + SETS_PER_COMMIT])
             operations = tuple(operation for vote in batch.values() for operation in _vote_operations(vote))
             operations += tuple(
-                one
-                for name, vote in batch.items()
-                for one in _dissolve_operations(self._stored.get(name), vote)
+                one for name, vote in batch.items() for one in _dissolve_operations(self._stored.get(name), vote)
             )
-            events = tuple(
-                event for vote in batch.values() if (event := self._event(vote.record)) is not None
-            )
+            events = tuple(event for vote in batch.values() if (event := self._event(vote.record)) is not None)
             async with ctx.write_lock:
                 await change_events.commit(ctx, context.Change(operations, ctx.state), events)
             self._stored |= batch
@@ -397,10 +366,10 @@ def is_poll_due(polled_at: float, now: float, *, is_steady: bool) -> bool:
     return (now + lead_s) // limits.HEARTBEAT_S > (polled_at + lead_s) // limits.HEARTBEAT_S
 
 
-def _shared_request(
-    agents: Sequence[tuple[names.ServerId, int]], message: coordinating.Message
-) -> _SharedRequest:
-    """Return the request that carries `message` to several agents, each given by its server's id and its boot counter."""
+def _shared_request(agents: Sequence[tuple[names.ServerId, int]], message: coordinating.Message) -> _SharedRequest:
+    """Return the request that carries `message` to several agents, each given by its server's id and its
+    boot counter.
+    """
     (server_id, boot), *others = agents
     reports = records.encode(message.reports)
     return server_requests.SharedRequest(
@@ -430,6 +399,4 @@ def _dissolve_operations(before: records.Vote | None, vote: records.Vote) -> tup
     if holder is None or vote.record.holder is not None:
         return ()
     key = keys.LAST_ACTIVE + vote.record.name.encode()
-    return (
-        commands.put(key, state_records.encode(state_records.ActiveInstance(holder.server, holder.role))),
-    )
+    return (commands.put(key, state_records.encode(state_records.ActiveInstance(holder.server, holder.role))),)

@@ -47,12 +47,8 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
     """Return a role's parameters with sensitive values, such as `DB_PASSWORD`, hidden in the same way as in a plan,
     so that the values do not appear on a shared screen.
     """
-    visible = {
-        name: "[hidden]" if redaction.is_secret_name(name) else value for name, value in params.items()
-    }
-    return {
-        name: _without_secrets(value) if isinstance(value, dict) else value for name, value in visible.items()
-    }
+    visible = {name: "[hidden]" if redaction.is_secret_name(name) else value for name, value in params.items()}
+    return {name: _without_secrets(value) if isinstance(value, dict) else value for name, value in visible.items()}
 
 
 async def _query_role_state(
@@ -63,9 +59,7 @@ async def _query_role_state(
     """
     status = await ctx.servers.try_call(operations.STATUS, place.server_id, None)
     if isinstance(status, server_requests.Failure):
-        if isinstance(
-            status.error, errors.BusyError
-        ):  # a caller would take a missing state for an offline server
+        if isinstance(status.error, errors.BusyError):  # a caller would take a missing state for an offline server
             raise status.error
         return "", None, status.error.message
     for node in status.nodes:
@@ -104,9 +98,7 @@ def _build_description(
         fence=record.fence,
         group=ctx.component(failover.FailoverState).groups.get(record.name),
         voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
-        waits=ctx.component(failover.FailoverState).waits.get(standby.name_of(placed), "")
-        if instances
-        else "",
+        waits=ctx.component(failover.FailoverState).waits.get(standby.name_of(placed), "") if instances else "",
     )
 
 
@@ -114,7 +106,5 @@ def _instances(ctx: context.RequestContext, placed: expansion.PlacedRole) -> Ite
     """Yield the instances of the role's standby group, in order."""
     standby_group = standby.group_of(ctx.state.expanded, placed)
     for instance in () if standby_group is None else standby_group.instances:
-        state = ctx.component(failover.FailoverState).instances.get(
-            (instance.server, instance.role), "unknown"
-        )
+        state = ctx.component(failover.FailoverState).instances.get((instance.server, instance.role), "unknown")
         yield programs.Instance(instance.role, instance.server, state)

@@ -84,9 +84,7 @@ class Followers:
             for name, (follower, update) in updates.items()
             if follower.told != update and (update[1] or follower.told)
         }
-        for name, answer in (
-            await self._ctx.servers.call_each(operations.ACTIVITY, targets, ANSWER_S)
-        ).items():
+        for name, answer in (await self._ctx.servers.call_each(operations.ACTIVITY, targets, ANSWER_S)).items():
             if isinstance(answer, activity.Answer) and answer.follows:
                 follower, update = updates[name]
                 follower.told = update
@@ -108,9 +106,7 @@ class Followers:
         }
         for subjects in self._subjects.values():
             for server in subjects.keys() & known.keys():
-                follower = self._followers.setdefault(
-                    server, ReferringServer(known[server].server_id, frozenset())
-                )
+                follower = self._followers.setdefault(server, ReferringServer(known[server].server_id, frozenset()))
                 follower.sets |= subjects[server]
 
     async def _referenced_identities_at(self, revision: int) -> Subjects:
@@ -122,9 +118,7 @@ class Followers:
         body = await self._ctx.body(revision)
         if body is None or not references.may_be_in_body(body):
             return {}
-        expanded = await plan.run_in_thread_if_large(
-            state, expansion.expand, await self._ctx.decode_document(body)
-        )
+        expanded = await plan.run_in_thread_if_large(state, expansion.expand, await self._ctx.decode_document(body))
         return active_references.by_server(expanded)
 
     def _refresh_instances(self) -> bool:

@@ -46,9 +46,7 @@ class GroupEvents:
                 await change_events.commit(ctx, context.Change((), ctx.state), tuple(events))
             self._recorded |= {event.changed: event.now for event in events}
 
-    def _event(
-        self, group: group_states.Group, before: str, declared: standby.StandbyGroup | None
-    ) -> records.Event:
+    def _event(self, group: group_states.Group, before: str, declared: standby.StandbyGroup | None) -> records.Event:
         instances = (one.role for one in declared.instances) if declared else ()
         return records.Event(
             self._ctx.clock.wall(), KIND, self._ctx.state.version, group.site, group.active_server,

@@ -22,9 +22,7 @@ class LiveGroups:
     @property
     def have_changed(self) -> bool:
         known = self._sources
-        return (
-            known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged_body()
-        )
+        return known is None or known[0] is not self._ctx.state.expanded or known[1] is not self._staged_body()
 
     async def standby_groups(self, formed: Container[str]) -> Mapping[str, standby.StandbyGroup]:
         """Return the standby groups by identity. A group that is not in `formed` also lists the instances that ran

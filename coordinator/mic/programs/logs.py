@@ -26,20 +26,14 @@ class LogWaiterCount:
     waiting = 0
 
 
-async def read(
-    ctx: context.RequestContext, caller: context.Caller, request: programs.ReadLog
-) -> programs.LogView:
+async def read(ctx: context.RequestContext, caller: context.Caller, request: programs.ReadLog) -> programs.LogView:
     """Fetch one page of a role's log from its server. Raises `NotFoundError` if the role or its log does not exist,
     `UnreachableError` if the server does not respond, and `RefusedError` if the server's Tiercast version is too
     old.
     """
     place = role_lookup.find(ctx, caller, request.role, request.on)
     _check_core_log_access(ctx, caller, place)
-    wait_s = (
-        min(request.wait_s, WAIT_S)
-        if request.follow and ctx.component(LogWaiterCount).waiting < WAITING
-        else 0.0
-    )
+    wait_s = min(request.wait_s, WAIT_S) if request.follow and ctx.component(LogWaiterCount).waiting < WAITING else 0.0
     wanted = msgspec.convert(
         msgspec.structs.replace(request, wait_s=max(0.0, wait_s)),
         program_messages.LogRequest,
@@ -51,11 +45,7 @@ async def read(
     finally:
         ctx.component(LogWaiterCount).waiting -= wait_s > 0
     if isinstance(page, server_requests.Failure):
-        if (
-            page.code == program_messages.NO_LOG
-            and request.follow
-            and (request.after or _runs_on_server(ctx, place))
-        ):
+        if page.code == program_messages.NO_LOG and request.follow and (request.after or _runs_on_server(ctx, place)):
             # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
             return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)
         _explain_missing_page(ctx, place, page.code)
@@ -64,10 +54,7 @@ async def read(
 
 
 def _runs_on_server(ctx: context.RequestContext, place: role_lookup.RoleLocation) -> bool:
-    return any(
-        role.name == place.role and role.enabled
-        for role in ctx.state.expanded.by_server.get(place.server, ())
-    )
+    return any(role.name == place.role and role.enabled for role in ctx.state.expanded.by_server.get(place.server, ()))
 
 
 def _check_core_log_access(

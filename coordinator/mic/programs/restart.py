@@ -13,9 +13,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
 
 
-async def restart(
-    ctx: context.RequestContext, caller: context.Caller, request: programs.Restart
-) -> programs.Restarted:
+async def restart(ctx: context.RequestContext, caller: context.Caller, request: programs.Restart) -> programs.Restarted:
     """Tell a server to restart a role, and return without waiting for the role to stop. Raises `NotFoundError` for
     an unknown role, `RefusedError` if the role cannot be restarted now, `UnreachableError` if the server is
     offline, `NotAllowedError` if an account with a site limit names a role that serves every site, and
@@ -44,9 +42,7 @@ async def restart(
         return programs.Restarted(place.role, place.server)
     see_state = f"run `tiercast describe {place.role}` to see the role's state"
     if failure.may_have_executed:
-        raise errors.UnknownOutcomeError(
-            f"{place.server} did not confirm the restart of {place.role}", hint=see_state
-        )
+        raise errors.UnknownOutcomeError(f"{place.server} did not confirm the restart of {place.role}", hint=see_state)
     if failure.code == requests.NO_NODE:
         raise errors.RefusedError(f"{place.role} is already being started on {place.server}", hint=see_state)
     raise failure.error

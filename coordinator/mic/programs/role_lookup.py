@@ -69,6 +69,9 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
     if placed.server is None:
         raise errors.NotFoundError(
             f"the role {name} is not assigned to a server",
-            hint=f"assign {name} to a server in the document, or use --on SERVER to read the log on a server where it ran before",
+            hint=(
+                f"assign {name} to a server in the document, or use --on SERVER to read the log on a "
+                "server where it ran before"
+            ),
         )
     return RoleLocation(placed.name, placed.server, server(ctx, placed.server))

@@ -38,8 +38,6 @@ async def list_services(
         if report is None or isinstance(report, server_requests.Failure):
             listed += planned_services.list_for_server(expanded, server)
         else:  # a server can speak only for itself
-            listed += (
-                msgspec.structs.replace(one, server=server, site=sites[server]) for one in report.services
-            )
+            listed += (msgspec.structs.replace(one, server=server, site=sites[server]) for one in report.services)
     matching = service_messages.build_list(listed).like(request.like)
     return services.ServicesView(matching.services, page[-1] if len(page) < len(remaining) else "")

@@ -20,9 +20,7 @@ SYNCED_WITHIN_S = 10.0
 _SHOWN = role_lookup.SHOWN
 
 
-async def switch(
-    ctx: context.RequestContext, caller: context.Caller, asked: programs.Switchover
-) -> programs.Switching:
+async def switch(ctx: context.RequestContext, caller: context.Caller, asked: programs.Switchover) -> programs.Switching:
     """Accept a switchover, without waiting for it to complete. Raises `NotFoundError` for an unknown group,
     `RefusedError` if no standby can take over, and `ConflictError` if the active instance is not known yet.
     """
@@ -41,11 +39,7 @@ async def switch(
     }
     active = next((one for one in standby_group.instances if states[one] == activity.ACTIVE), None)
     others = _candidate_standbys(standby_group, active, asked)
-    to = (
-        _forced_target(ctx, others)
-        if asked.force
-        else _synced_target(ctx, standby_group, active, others, states)
-    )
+    to = _forced_target(ctx, others) if asked.force else _synced_target(ctx, standby_group, active, others, states)
     old = active or record.holder
     result = programs.Switching(
         asked.group, "" if old is None else old.role, "" if old is None else old.server, to.role, to.server,
@@ -72,9 +66,7 @@ def _can_stop_waiting(
     ready, or if none will be ready soon.
     """
     candidates = [one for one in standby_group.instances if request.to in {"", one.role, one.server}]
-    states = {
-        ctx.component(failover.FailoverState).instances.get((one.server, one.role), "") for one in candidates
-    }
+    states = {ctx.component(failover.FailoverState).instances.get((one.server, one.role), "") for one in candidates}
     if request.force:
         return states != {""}
     return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
@@ -86,9 +78,7 @@ def _find_group(ctx: context.RequestContext, caller: context.Caller, group: str)
     roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
     standby_groups = standby.groups(expanded)
     standby_group = standby_groups.get(f"{standby.GROUP}{group}") or standby_groups.get(group)
-    if standby_group is not None and not {one.role for one in standby_group.instances} <= {
-        one.name for one in roles
-    }:
+    if standby_group is not None and not {one.role for one in standby_group.instances} <= {one.name for one in roles}:
         standby_group = None
     elif standby_group is None:
         standby_group = _former_group(ctx, group, sites)
@@ -116,9 +106,7 @@ def _find_group(ctx: context.RequestContext, caller: context.Caller, group: str)
     )
 
 
-def _former_group(
-    ctx: context.RequestContext, group: str, sites: Container[str] | None
-) -> standby.StandbyGroup | None:
+def _former_group(ctx: context.RequestContext, group: str, sites: Container[str] | None) -> standby.StandbyGroup | None:
     """Return a set that the active revision no longer defines, but that its servers still run, or whose only
     remaining instance cannot become active without a forced switchover.
     """
@@ -144,13 +132,10 @@ def _candidate_standbys(
     `to` may name a role or a server.
     """
     candidates = [instance for instance in standby_group.instances if request.to in {"", instance.role}]
-    candidates = candidates or [
-        instance for instance in standby_group.instances if instance.server == request.to
-    ]
+    candidates = candidates or [instance for instance in standby_group.instances if instance.server == request.to]
     if not candidates:
         known = [
-            instance.role if standby_group.is_role_group else instance.server
-            for instance in standby_group.instances
+            instance.role if standby_group.is_role_group else instance.server for instance in standby_group.instances
         ]
         hint = findings.suggest(
             request.to[:_SHOWN],
@@ -177,8 +162,7 @@ def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) 
         return min(
             reachable,
             key=lambda instance: (
-                ctx.component(failover.FailoverState).instances[instance.server, instance.role]
-                != succession.SYNCED
+                ctx.component(failover.FailoverState).instances[instance.server, instance.role] != succession.SYNCED
             ),
         )
     raise errors.RefusedError(
@@ -200,25 +184,24 @@ def _synced_target(
         to = next((instance for instance in others if states[instance] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),
-            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_instance_name(standby_group, to)} --force`",
+            hint=(
+                f"to accept a loss of data, run `tiercast switchover {name} --to "
+                f"{_instance_name(standby_group, to)} --force`"
+            ),
         )
-    preferred_instances = [
-        instance for instance in others if standby_group.homes.get(instance.role) == instance.server
-    ]
+    preferred_instances = [instance for instance in others if standby_group.homes.get(instance.role) == instance.server]
     if not preferred_instances:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
-            f"cannot switch {role} over to {server}: without --force, a role can only switch to the server on which the document places it, and {role} is already active on that server",
+            f"cannot switch {role} over to {server}: without --force, a role can only switch to the server on which "
+            f"the document places it, and {role} is already active on that server",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
-    synced = next(
-        (instance for instance in preferred_instances if states[instance] == succession.SYNCED), None
-    )
+    synced = next((instance for instance in preferred_instances if states[instance] == succession.SYNCED), None)
     if synced is None:
         words = {activity.STANDBY: "not synced", activity.UNKNOWN: "offline"}
         listed = ", ".join(
-            f"{instance} is {words.get(states[instance], states[instance])}"
-            for instance in preferred_instances
+            f"{instance} is {words.get(states[instance], states[instance])}" for instance in preferred_instances
         )
         raise errors.RefusedError(
             f"no standby is synced with {active}: {listed}",

@@ -29,9 +29,7 @@ class _Packages:
         self.by_revision: dict[tuple[int, names.Serial], bytes] = {}
 
 
-async def deliver(
-    ctx: context.RequestContext, caller: context.Caller, body: bytes
-) -> revision_package.PackageResponse:
+async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> revision_package.PackageResponse:
     """Respond to a server's request for the last revision of the application that it names in place of a pin. Raises
     `UnauthenticatedError` unless a current server has signed the request.
     """
@@ -66,17 +64,13 @@ async def _package(ctx: context.RequestContext, revision: int) -> bytes | None:
             record, body = ctx.state.records.get(revision), await ctx.body(revision)
             if record is None or body is None:
                 return None
-            package = await anyio.to_thread.run_sync(
-                revision_package.pack, await _sign_content(ctx, record), body
-            )
+            package = await anyio.to_thread.run_sync(revision_package.pack, await _sign_content(ctx, record), body)
             cache.by_revision = dict([*cache.by_revision.items(), (key, package)][-PACKAGES_KEPT:])
         return cache.by_revision[key]
 
 
 async def _sign_content(ctx: context.RequestContext, record: objects.Record) -> mirror.Content:
-    is_second_schema = kept_source.uses_tiercast2_rules(
-        ctx, await kept_source.files_of_revision(ctx, record.revision)
-    )
+    is_second_schema = kept_source.uses_tiercast2_rules(ctx, await kept_source.files_of_revision(ctx, record.revision))
     content = ctx.state.content
     assert content.target is not None
     target = msgspec.structs.replace(

@@ -54,15 +54,11 @@ async def _restore_freezes(ctx: context.RequestContext, offered: offered_revisio
     """
     target, seen = offered.content.target, ctx.component(_RestoredTargets)
     if target is not None and all(target.content.serial > serial for serial in seen):
-        await hold_verbs.restore(
-            ctx, recovered_limits.freezes_in_target(target.content, (), ctx.clock.wall())
-        )
+        await hold_verbs.restore(ctx, recovered_limits.freezes_in_target(target.content, (), ctx.clock.wall()))
         seen.add(target.content.serial)
 
 
-async def adopt(
-    ctx: context.RequestContext, caller: context.Caller, arguments: backups.Decide
-) -> base.Applied:
+async def adopt(ctx: context.RequestContext, caller: context.Caller, arguments: backups.Decide) -> base.Applied:
     """Apply the document of the newest site, with the versions of secrets and artifacts that it names. Raises
     `NotFoundError` if no site has a newer revision, `UnreachableError` if the document has not arrived, and the
     errors of an apply.
@@ -77,9 +73,7 @@ async def adopt(
         )
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
     observed = ctx.convergence
-    kept = tuple(
-        entry.name for server, entry in observed.targets.items() if observed.keeps_newer_revision(server)
-    )
+    kept = tuple(entry.name for server, entry in observed.targets.items() if observed.keeps_newer_revision(server))
     owed = _conditions(newest)
     options = stages.Options(
         strand=kept,  # a migration cannot reach these servers before its last step
@@ -104,12 +98,8 @@ async def adopt(
     except request.InProgressError as error:  # its hint offers --replace, which an adoption lacks
         error.hint = "wait for the rollout to end, or undo it with `tiercast rollout abort`, and try again"
         raise
-    is_halted = newest.content.target is not None and recovered_limits.is_halted(
-        newest.content.target.content
-    )
-    if is_halted and (
-        arguments.dry_run or await recovered_pause.pause_adoption(ctx, applied.version.revision)
-    ):
+    is_halted = newest.content.target is not None and recovered_limits.is_halted(newest.content.target.content)
+    if is_halted and (arguments.dry_run or await recovered_pause.pause_adoption(ctx, applied.version.revision)):
         warning = f"{recovered_pause.REASON}, so the adoption waits for `tiercast rollout resume`"
         return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning))
     return applied

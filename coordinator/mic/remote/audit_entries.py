@@ -14,9 +14,7 @@ SERVERS_BYTES = 200  # leaves space for the result and the beginning of the comm
 _LOG = logs.Log("mic")
 
 
-async def audit_session_start(
-    ctx: context.RequestContext, caller: context.Caller, session_id: str, text: str
-) -> None:
+async def audit_session_start(ctx: context.RequestContext, caller: context.Caller, session_id: str, text: str) -> None:
     """Record a text of any length, in as many entries as it needs. The caller must hold the write lock."""
     data, prefix = text.encode(), ""
     while data:
@@ -33,9 +31,7 @@ class PendingAuditResults:
         self._servers: dict[str, list[str]] = collections.defaultdict(list)
         self._callers: dict[str, context.Caller] = {}
 
-    def add(
-        self, caller: context.Caller, server: str, user: str, summary: str, outcome: exec_messages.Outcome
-    ) -> None:
+    def add(self, caller: context.Caller, server: str, user: str, summary: str, outcome: exec_messages.Outcome) -> None:
         cause = "; ".join(
             filter(
                 None,
@@ -45,7 +41,10 @@ class PendingAuditResults:
                 ),
             )
         )
-        text = f"{f' as {user}' if user else ''}: {outcome.state}{f' ({wording.shorten(cause, 160)})' if cause else ''}: {summary}"
+        text = (
+            f"{f' as {user}' if user else ''}: "
+            f"{outcome.state}{f' ({wording.shorten(cause, 160)})' if cause else ''}: {summary}"
+        )
         self._servers[text].append(server)
         self._callers[text] = caller
 
@@ -60,9 +59,7 @@ class PendingAuditResults:
                     async with ctx.write_lock:
                         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
                 except errors.TiercastError as error:
-                    _LOG.warning(
-                        "could not audit a result", session=self._id, servers=servers, reason=error.message
-                    )
+                    _LOG.warning("could not audit a result", session=self._id, servers=servers, reason=error.message)
 
 
 def _chunk_server_names(servers: Sequence[str]) -> Iterator[str]:

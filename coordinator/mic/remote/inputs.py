@@ -69,9 +69,7 @@ async def _write_within_budget(
         size_bytes = line.input_pace.piece_bytes(min(limits, default=None))
         size_bytes = min(size_bytes, session.written.space_bytes, request.offset + len(request.data) - offset)
         await site_budget.send(ctx, session.site, transfer.budget_chunk(size_bytes))
-        await anyio.sleep(
-            ctx.component(pacing.SharedUplinkSchedule).reserve(size_bytes, uplink, anyio.current_time())
-        )
+        await anyio.sleep(ctx.component(pacing.SharedUplinkSchedule).reserve(size_bytes, uplink, anyio.current_time()))
         began = anyio.current_time()
         if has_arrived := await _write(ctx, session, request, size_bytes):
             line.input_pace.measure(size_bytes, anyio.current_time() - began)
@@ -86,9 +84,7 @@ def _uplink_bytes_per_s(ctx: context.RequestContext, session: sessions.Session) 
     return None if is_local else bandwidth.uplink_bytes_per_s(ctx.state.document)
 
 
-async def _wait_for_space(
-    ctx: context.RequestContext, session: sessions.Session, request: remote.Send
-) -> bool:
+async def _wait_for_space(ctx: context.RequestContext, session: sessions.Session, request: remote.Send) -> bool:
     line = session.line
     if not transfer.may_long_poll(session):
         await anyio.sleep(transfer.PAUSE_S)

@@ -11,9 +11,7 @@ from coordinator.support import pacing
 PIECE_S = pacing.PIECE_S
 PROMPT_SHARE = 0.5  # of the bandwidth limit, for the small pieces that do not wait for the site's budget
 SMALLEST_BYTES = 2 * 1024
-LARGEST_BYTES = (
-    64 * 1024
-)  # if a line suddenly drops to 128 kbit/s, this piece still ends before a heartbeat is missed
+LARGEST_BYTES = 64 * 1024  # if a line suddenly drops to 128 kbit/s, this piece still ends before a heartbeat is missed
 
 
 class PieceSizer:
@@ -27,9 +25,7 @@ class PieceSizer:
 
     def piece_bytes(self, bytes_per_s: float | None) -> int:
         """Return the size of the next piece. `bytes_per_s` is the site's bandwidth limit."""
-        return (
-            self._piece_bytes if bytes_per_s is None else min(self._piece_bytes, int(bytes_per_s * PIECE_S))
-        )
+        return self._piece_bytes if bytes_per_s is None else min(self._piece_bytes, int(bytes_per_s * PIECE_S))
 
     def measure(self, size_bytes: int, elapsed_s: float) -> None:
         """Learn the line's speed from a request to which the server responded without waiting."""

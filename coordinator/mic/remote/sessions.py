@@ -110,7 +110,9 @@ class Session(msgspec.Struct, eq=False, kw_only=True):
     interruption: anyio.CancelScope = msgspec.field(default_factory=anyio.CancelScope)
     has_space: anyio.Event = msgspec.field(default_factory=anyio.Event)
     outcome: exec_messages.Outcome | None = None
-    """The result. It is set after the last data has arrived and, for a group's last session, after the audit entries."""
+    """The result. It is set after the last data has arrived and, for a group's last session, after the
+    audit entries.
+    """
 
     @property
     def received(self) -> int:

@@ -28,9 +28,7 @@ WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
 WAITING = 16  # per site; further sessions poll, so that the connection keeps capacity for other requests
 WAITING_CONNECTIONS = 12  # of these, so that idle connections do not slow down a terminal
 PAUSE_S = 1.0
-TURN_S = (
-    limits.EXEC_SILENT_S / 3
-)  # a session that waits longer for its site's line must show that it is alive
+TURN_S = limits.EXEC_SILENT_S / 3  # a session that waits longer for its site's line must show that it is alive
 PROMPT_BYTES = 1024  # a response of this size needs no turn on the line
 BUFFER_BYTES = 256 * 1024
 
@@ -49,9 +47,7 @@ async def run_session(ctx: context.RequestContext, session: sessions.Session, op
     if outcome.state == exec_messages.STOPPED and session.stop_reason:
         outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
     group = session.group
-    if (
-        not session.need.port or outcome.state == exec_messages.FORBIDDEN
-    ):  # a forward has a session for each connection
+    if not session.need.port or outcome.state == exec_messages.FORBIDDEN:  # a forward has a session for each connection
         group.results.add(session.caller, session.server, session.user, session.summary, outcome)
     group.running -= 1
     if not group.running:
@@ -147,7 +143,10 @@ async def _fetch_until_done(ctx: context.RequestContext, session: sessions.Sessi
             session.is_connected = False
             session.line.pace.fail()
             if anyio.current_time() - last_contact > limits.EXEC_SILENT_S:
-                detail = f"the server has not responded for {durations.format_duration(limits.EXEC_SILENT_S)}, after which it ends the session"
+                detail = (
+                    f"the server has not responded for {durations.format_duration(limits.EXEC_SILENT_S)}, after which "
+                    "it ends the session"
+                )
                 return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
             await anyio.sleep(PAUSE_S)
     return outcome

@@ -39,9 +39,7 @@ class _Task(NamedTuple):
     max_bytes: float = math.inf
 
 
-async def targets(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Select
-) -> remote.Targets:
+async def targets(ctx: context.RequestContext, caller: context.Caller, request: remote.Select) -> remote.Targets:
     """Return the selected servers that the caller can see. Raises `NotFoundError` if a selector matches nothing."""
     fields, visible = msgspec.structs.asdict(request), visibility.sites(ctx, caller.person)
     role = fields.pop("role")
@@ -117,9 +115,7 @@ def _with_full_role_name(ctx: context.RequestContext, task: _Task, server: _Serv
     return task._replace(opening=opening, need=task.need._replace(role=placed.name))
 
 
-async def start(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Start
-) -> remote.Sessions:
+async def start(ctx: context.RequestContext, caller: context.Caller, request: remote.Start) -> remote.Sessions:
     """Start a command on servers, without waiting for them."""
     size_bytes = sum(len(word.encode()) + 1 for word in request.command)
     if size_bytes > limits.EXEC_COMMAND_BYTES:
@@ -132,16 +128,15 @@ async def start(
         raise errors.UsageError("a command with a terminal has no separate standard input or standard error")
     order = functools.partial(
         exec_orders.RunCommand, command=request.command, timeout_s=request.timeout_s, terminal=request.terminal,
-        is_unlimited=request.unlimited, has_input=request.stdin, separates_errors=request.separate_stderr, role=request.role,
+        is_unlimited=request.unlimited, has_input=request.stdin, separates_errors=request.separate_stderr,
+        role=request.role,
     )  # fmt: skip
     notes = {
         "with a terminal": request.terminal,
         "with input": request.stdin,
         f"as the role {request.role}": request.role,
     }
-    summary = shlex.join(request.command) + "".join(
-        f" ({note})" for note, applies in notes.items() if applies
-    )
+    summary = shlex.join(request.command) + "".join(f" ({note})" for note, applies in notes.items() if applies)
     needs_new_server = request.stdin or request.separate_stderr or request.role
     limit_bytes = limits.EXEC_OUTPUT_BYTES * (1 + exec_messages.HEADER_BYTES * request.separate_stderr)
     task = _Task(
@@ -153,10 +148,10 @@ async def start(
     return await _audit_and_start_sessions(ctx, caller, request, request.servers, task)
 
 
-async def open_file(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Open
-) -> remote.Sessions:
-    """Start reading a file. Raises `NotFoundError` for an unknown role, and `RefusedError` for one of Tiercast's own."""
+async def open_file(ctx: context.RequestContext, caller: context.Caller, request: remote.Open) -> remote.Sessions:
+    """Start reading a file. Raises `NotFoundError` for an unknown role, and `RefusedError` for one of
+    Tiercast's own.
+    """
     place = _locate_program_role(ctx, caller, request.role, request.on, request.path)
     order = functools.partial(exec_orders.OpenFile, role=place.role, path=request.path)
     summary = f"copy {place.role}:{request.path}" + (f" from byte {request.offset}" if request.offset else "")
@@ -165,9 +160,7 @@ async def open_file(
     )
 
 
-async def put_file(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Put
-) -> remote.Sessions:
+async def put_file(ctx: context.RequestContext, caller: context.Caller, request: remote.Put) -> remote.Sessions:
     """Start or resume writing a file. Raises the errors of `open_file`."""
     place = _locate_program_role(ctx, caller, request.role, request.on, request.path)
     order = functools.partial(
@@ -185,13 +178,9 @@ async def put_file(
     return await _audit_and_start_sessions(ctx, caller, request, (place.server,), task)
 
 
-async def connect(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Connect
-) -> remote.Sessions:
+async def connect(ctx: context.RequestContext, caller: context.Caller, request: remote.Connect) -> remote.Sessions:
     """Open a connection to a port of a server."""
-    order = functools.partial(
-        exec_orders.ConnectToLocalPort, port=request.port, half_close=request.half_close
-    )
+    order = functools.partial(exec_orders.ConnectToLocalPort, port=request.port, half_close=request.half_close)
     task = _Task(
         f"forward port {request.port}",
         (operations.EXEC_CONNECT, order),
@@ -242,9 +231,7 @@ async def _audit_and_start_sessions(
         for server in new:
             site, own = sites[server], _with_full_role_name(ctx, task, server)
             user = (
-                own.need.role or exec_policy.user(ctx.state.document, site)
-                if isinstance(request, remote.Start)
-                else ""
+                own.need.role or exec_policy.user(ctx.state.document, site) if isinstance(request, remote.Start) else ""
             )
             session = group.sessions[keys[server]] = sessions.Session(
                 key=keys[server], need=own.need, group=group, caller=caller, user=user,
@@ -256,20 +243,14 @@ async def _audit_and_start_sessions(
             table.in_progress[session.is_port_forward] += 1
             group.running += 1
             table.begin(functools.partial(transfer.run_session, ctx, session, own.opening))
-    states = {
-        key: exec_messages.RUNNING if key in group.sessions else exec_messages.OFFLINE
-        for key in keys.values()
-    }
+    states = {key: exec_messages.RUNNING if key in group.sessions else exec_messages.OFFLINE for key in keys.values()}
     return remote.Sessions(tuple(remote.Session(key, state) for key, state in states.items()))
 
 
-async def read_sessions(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Read
-) -> remote.Sessions:
+async def read_sessions(ctx: context.RequestContext, caller: context.Caller, request: remote.Read) -> remote.Sessions:
     """Return the new data and the state of sessions. Wait up to `wait_s` until one of them has data or has ended."""
     group = (
-        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
-        or sessions.SessionGroup()
+        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id)) or sessions.SessionGroup()
     )
     wanted = {server: group.sessions[server] for server in request.offsets if server in group.sessions}
     _check_sites(ctx, caller, list(wanted.values()))
@@ -305,8 +286,7 @@ async def read_sessions(
 async def send(ctx: context.RequestContext, caller: context.Caller, request: remote.Send) -> remote.Sent:
     """Pass input to sessions, and return how much each has accepted. An unknown session counts as closed."""
     group = (
-        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
-        or sessions.SessionGroup()
+        ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id)) or sessions.SessionGroup()
     )
     wanted = {key: group.sessions[key] for key in request.servers if key in group.sessions}
     _check_sites(ctx, caller, list(wanted.values()))
@@ -315,21 +295,15 @@ async def send(ctx: context.RequestContext, caller: context.Caller, request: rem
             for session in wanted.values():
                 tasks.start_soon(inputs.forward, ctx, session, request)
     lost = remote.Accepted(request.offset, closed=True)
-    return remote.Sent(
-        {key: inputs.input_status(wanted[key]) if key in wanted else lost for key in request.servers}
-    )
+    return remote.Sent({key: inputs.input_status(wanted[key]) if key in wanted else lost for key in request.servers})
 
 
-async def send_keystrokes(
-    ctx: context.RequestContext, caller: context.Caller, request: remote.Input
-) -> remote.Typed:
+async def send_keystrokes(ctx: context.RequestContext, caller: context.Caller, request: remote.Input) -> remote.Typed:
     """Send keystrokes to a command. If they do not get through, the response has the request's own offset."""
     group = ctx.component(sessions.SessionTable).groups.get((caller.person.token, request.id))
     session = None if group is None else group.sessions.get(request.server)
     if session is None:
-        raise errors.NotFoundError(
-            f"there is no session {request.id} on {request.server[: role_lookup.SHOWN]}"
-        )
+        raise errors.NotFoundError(f"there is no session {request.id} on {request.server[: role_lookup.SHOWN]}")
     _check_sites(ctx, caller, [session])
     if not session.ticket or not session.is_connected:
         return remote.Typed(request.offset)
@@ -359,9 +333,7 @@ def _check_visible(sites: Mapping[_Server, _Site], servers: Sequence[_Server]) -
             )
 
 
-def _check_sites(
-    ctx: context.RequestContext, caller: context.Caller, used: Sequence[sessions.Session]
-) -> None:
+def _check_sites(ctx: context.RequestContext, caller: context.Caller, used: Sequence[sessions.Session]) -> None:
     """Raise `NotAllowedError` if the caller's account has lost access to a server since its session began."""
     for session in used:
         if session.ticket:

@@ -41,9 +41,7 @@ class Authenticator:
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
-        self._rate_limits: collections.OrderedDict[tuple[str, str, str], tuple[float, int]] = (
-            collections.OrderedDict()
-        )
+        self._rate_limits: collections.OrderedDict[tuple[str, str, str], tuple[float, int]] = collections.OrderedDict()
         """For each kind of rejection, when the next entry may be written and how many were skipped since the last
         one.
         """
@@ -79,9 +77,7 @@ class Authenticator:
             )
         return msgspec.structs.replace(caller, name=person.qualified_name(master), person=person)
 
-    async def audit_refusal(
-        self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool
-    ) -> None:
+    async def audit_refusal(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
         """Record a rejected request in the audit log, unless too many similar entries were just written. This
         method never raises an error.
         """

@@ -6,9 +6,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import kept_events, records
 
 
-async def commit(
-    ctx: context.RequestContext, change: context.Change, events: tuple[records.Event, ...]
-) -> None:
+async def commit(ctx: context.RequestContext, change: context.Change, events: tuple[records.Event, ...]) -> None:
     """Commit the change with its events. The caller must hold the write lock. Raises any error of the commit."""
     log = ctx.component(kept_events.Cache).log
     if log is None or not events:  # not read yet, right after the start of this MIC

@@ -135,7 +135,8 @@ class Change(msgspec.Struct, frozen=True):
 class RequestContext:
     """The state and services of the active coordinator that all request handlers and controllers share.
 
-    `track_context.TrackContext` must forward every attribute, and every method that changes the context or reads the target.
+    `track_context.TrackContext` must forward every attribute, and every method that changes the context or reads the
+    target.
     """
 
     moving = False
@@ -177,9 +178,7 @@ class RequestContext:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self._driver: Callable[[Iterable[object]], None] = _no_driver
-        self.servers = server_requests.ServerRequests(
-            self.master, deps.clock, self.dispatch_outputs, self._authority
-        )
+        self.servers = server_requests.ServerRequests(self.master, deps.clock, self.dispatch_outputs, self._authority)
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.
@@ -282,9 +281,7 @@ class RequestContext:
     def served(self) -> master.ServedState:
         current = self.state
         request = (
-            self._targets_cache.get(current.content, current.expanded)
-            if current.content.target is not None
-            else {}
+            self._targets_cache.get(current.content, current.expanded) if current.content.target is not None else {}
         )
         in_maintenance = holds.servers_in_maintenance(current.holds, request, self.clock.wall())
         return master.ServedState(current.content, current.expanded, current.rollout, request, in_maintenance)
@@ -306,9 +303,7 @@ class RequestContext:
             return expansion.expand(model.from_canonical(body, active), earlier=active).document
 
         return (
-            decode()
-            if max(len(body), len(self.state.body)) < LARGE_BYTES
-            else await anyio.to_thread.run_sync(decode)
+            decode() if max(len(body), len(self.state.body)) < LARGE_BYTES else await anyio.to_thread.run_sync(decode)
         )
 
     async def body(self, revision: int) -> bytes | None:
@@ -436,13 +431,12 @@ class RequestContext:
             if self.mark is not None:
                 await anyio.to_thread.run_sync(self.mark.raise_to, high_water_mark.mark_of(new_state.content))
                 if self.recovery:  # detected during the commit, and the new mark must not hide it
-                    newer = high_water_mark.outdated_mark(
-                        new_state.content, new_state.content.version, self.recovery
-                    )
+                    newer = high_water_mark.outdated_mark(new_state.content, new_state.content.version, self.recovery)
                     await anyio.to_thread.run_sync(self.mark.raise_to, newer)
         except Exception as error:
             problem = errors.UnknownOutcomeError(
-                f"the change was committed, but the coordinator could not record it on its own disk: {redaction.reason(error)}",
+                "the change was committed, but the coordinator could not record it on its own disk: "
+                f"{redaction.reason(error)}",
                 hint="check `tiercast history` before you try again",
             )
             self.step_down(problem)
@@ -477,11 +471,7 @@ class RequestContext:
         if current.body and current.content.digest not in self.bodies:
             self.bodies.add(current.content.digest, current.body)
             newest = sorted(current.records)[-BODIES_SERVED:]
-            others = (
-                ()
-                if current.content.target is None
-                else effective.other_revisions(current.content.target.content)
-            )
+            others = () if current.content.target is None else effective.other_revisions(current.content.target.content)
             target_digests = (current.content.digest, *(pointer.digest for pointer in others))
             self.bodies.retain(frozenset([*target_digests, *(current.records[n].digest for n in newest)]))
         if current.prepared is not None:

@@ -40,9 +40,7 @@ async def run(ctx: context.RequestContext, controller: Controller) -> None:
             try:
                 delay_s = await controller.reconcile(ctx)
             except errors.TiercastError as problem:
-                _LOG.warning(
-                    "controller failed and will retry", controller=controller.name, reason=problem.message
-                )
+                _LOG.warning("controller failed and will retry", controller=controller.name, reason=problem.message)
                 await anyio.sleep(RETRY_S)
                 continue
         if delay_s is None and controller.wakes_on_progress:

@@ -65,9 +65,7 @@ OPERATIONS: Mapping[base.Verb, Rule] = {
     _V.VALIDATE: Rule(Subject.APPLICATION, "application", {"files"}),
     _V.PLAN: Rule(Subject.APPLICATION, "application", OPTIONS | {"source", "full", "rollback"}),
     _V.APPLY: Rule(Subject.APPLICATION, "application", _REVISION | {"source", "if_digest", "if_base_digest"}),
-    _V.ROLLBACK: Rule(
-        Subject.APPLICATION, "application", _REVISION - {"stages_default"} | {"to", "withdraw_staged"}
-    ),
+    _V.ROLLBACK: Rule(Subject.APPLICATION, "application", _REVISION - {"stages_default"} | {"to", "withdraw_staged"}),
     _V.STEER: Rule(Subject.RELEASE, "application", {"action", "revision", "any_kind", "now", "dry_run"}),
     _V.LOG: Rule(Subject.ROLES, "role", {"on", "tail", "since", "previous", "after", "follow", "wait_s"}),
     _V.RESTART: Rule(Subject.ROLES, "role"),

@@ -52,17 +52,13 @@ def _server_set_cache(ctx: context.RequestContext) -> _ServerSetCache:
 def _staged_rollouts(ctx: context.RequestContext) -> list[rollout_record.Record]:
     records = (one for one in ctx.root.state.rollouts_in_progress if one.steps and not one.activated)
     wanted = ctx.applications
-    return [
-        one for one in records if not (wanted and one.applications and wanted.isdisjoint(one.applications))
-    ]
+    return [one for one in records if not (wanted and one.applications and wanted.isdisjoint(one.applications))]
 
 
 def _awaiting_stages(ctx: context.RequestContext) -> Iterator[names.ServerId]:
     for record in _staged_rollouts(ctx):
         view = tracks.context_for_track(ctx, tracks.JOINT, record.applications).convergence
-        yield from (
-            server for server in record.servers if not view.expected.is_reached_by_staged_rollout(server)
-        )
+        yield from (server for server in record.servers if not view.expected.is_reached_by_staged_rollout(server))
 
 
 def server_condition(ctx: context.RequestContext, server: names.ServerId) -> conditions.Condition:
@@ -86,9 +82,7 @@ def has_ever_connected(ctx: context.RequestContext, server: names.ServerId | Non
 
 
 def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    return server in _server_set_cache(
-        ctx
-    ).staged and not ctx.convergence.expected.is_reached_by_staged_rollout(server)
+    return server in _server_set_cache(ctx).staged and not ctx.convergence.expected.is_reached_by_staged_rollout(server)
 
 
 def is_ack_current(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
@@ -128,8 +122,7 @@ async def load_revisions(ctx: context.RequestContext) -> None:
     running = collections.Counter(
         version.revision
         for server in observed.targets
-        if (ack := observed.facts[server].ack)
-        and server_condition(ctx, server).progress == conditions.SCHEDULED
+        if (ack := observed.facts[server].ack) and server_condition(ctx, server).progress == conditions.SCHEDULED
         for version in by_application.versions(ack)
     )
     wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}

@@ -57,9 +57,7 @@ def reused_key_error(what: str) -> errors.ReusedKeyError:
     )
 
 
-def earlier_activation(
-    ctx: context.RequestContext, caller: context.Caller, request: str
-) -> records.Rollout | None:
+def earlier_activation(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Rollout | None:
     """Detect a retry of a request that activates a revision. Return the rollout that the earlier attempt started,
     or None if there was none. Raises `ReusedKeyError` if the same idempotency key was used for different content.
     """

@@ -16,9 +16,7 @@ def lookup_command_hint(document: model.Document, word: str, seen: Collection[na
     `seen` holds the sites that the caller may see, or None for all sites.
     """
     places = {
-        server: site
-        for server, site in topology.site_by_server(document).items()
-        if seen is None or site in seen
+        server: site for server, site in topology.site_by_server(document).items() if seen is None or site in seen
     }
     sites = document.sites if seen is None else seen
     same = (site for site in sites if site.casefold() == word.casefold())
@@ -37,9 +35,7 @@ def lookup_command_hint(document: model.Document, word: str, seen: Collection[na
         server = roles[names.RoleName(word)]
         return f"{word} is a role on {server}; run `tiercast describe {server}`"
     node, _, address = word.partition("@")
-    owner = next(
-        (server for server in places if (address or word) in _addresses(document.servers[server])), None
-    )
+    owner = next((server for server in places if (address or word) in _addresses(document.servers[server])), None)
     if owner is not None:
         first = node.partition("+")[0]
         if address and first in roles:

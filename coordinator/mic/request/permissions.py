@@ -78,9 +78,7 @@ def find_signed_operation(verb: str, over: str | None) -> SignedOperation | None
         return None
     known = SignedOperation(verb)
     if over not in PROVEN[known]:
-        raise errors.NotAllowedError(
-            f"this operation is not allowed over a connection of type {over or 'unknown'}"
-        )
+        raise errors.NotAllowedError(f"this operation is not allowed over a connection of type {over or 'unknown'}")
     return known
 
 
@@ -95,9 +93,7 @@ def route(verb: str, link: str | None) -> routes.Route:
     except ValueError:
         raise errors.NotFoundError(f"no such verb: {verb[:64]!r}") from None  # web roles look for these words
     if link not in accepted_connections(route):
-        raise errors.NotAllowedError(
-            f"this operation is not allowed over a connection of type {link or 'none'}"
-        )
+        raise errors.NotAllowedError(f"this operation is not allowed over a connection of type {link or 'none'}")
     return route
 
 
@@ -183,14 +179,15 @@ def check(person: accounts.Person, request: routes.Route, master: str, *, admits
 
 def _check_role_and_scopes(person: accounts.Person, request: routes.Route, needed: accounts.Rank) -> None:
     verb = request.verb
-    is_named = any(
-        scope.area == area(verb) and (scope.writes or not request.mutates) for scope in person.scopes
-    )
+    is_named = any(scope.area == area(verb) and (scope.writes or not request.mutates) for scope in person.scopes)
     is_granted = request.granted_by_scope and not person.is_demoted and is_named
     if person.rank < needed and not is_granted and request.granted_by_scope:
         raise errors.NotAllowedError(
-            f"this operation requires the role {needed.label} or a token with the scope {area(verb)}, but your role is {person.rank.label}",
-            hint=f"an administrator can create such a token with `tiercast admin token create NAME --scope {area(verb)}`",
+            f"this operation requires the role {needed.label} or a token with the scope {area(verb)}, but your role "
+            f"is {person.rank.label}",
+            hint=(
+                f"an administrator can create such a token with `tiercast admin token create NAME --scope {area(verb)}`"
+            ),
         )
     if person.rank < needed and not is_granted:
         raise errors.NotAllowedError(

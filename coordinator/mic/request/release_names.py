@@ -34,8 +34,8 @@ def _index(ctx: context.RequestContext) -> _HistoryIndex:
 
 
 def first_revision(ctx: context.RequestContext, revision: int) -> int:
-    """Return the revision with which the release in `revision` began, or 0 if that is `revision` itself. If the revision
-    carries the staged releases of several applications, that of the view counts, or else the newest.
+    """Return the revision with which the release in `revision` began, or 0 if that is `revision` itself. If the
+    revision carries the staged releases of several applications, that of the view counts, or else the newest.
     """
     carried = [
         record
@@ -54,7 +54,9 @@ def name_of(ctx: context.RequestContext, revision: int) -> int:
 
 
 def of_versions(ctx: context.RequestContext, versions: Mapping[str, names.Version]) -> dict[str, str]:
-    """Name the renumbered releases among the `versions` of some applications. An empty key stands for those of `ctx`."""
+    """Name the renumbered releases among the `versions` of some applications. An empty key stands for those
+    of `ctx`.
+    """
     generation, known, result = ctx.state.version.generation, tracks.application_names(ctx.root.state), {}
     for name, version in versions.items():
         own = tracks.context_for_track(ctx, name) if name in known else ctx

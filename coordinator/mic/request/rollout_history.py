@@ -32,10 +32,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     revision = _REVISION.fullmatch(word)
     if entry is None and revision is not None:
         number = int(revision[1])
-        if any(
-            one.staged and one.staged.first_version.revision == number
-            for one in ctx.root.state.tracks.values()
-        ):
+        if any(one.staged and one.staged.first_version.revision == number for one in ctx.root.state.tracks.values()):
             raise errors.NotFoundError(
                 f"revision {number} is not active yet, because it is being rolled out in stages",
                 hint="run `tiercast rollout` to see its progress",
@@ -179,7 +176,9 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
 
 
 def was_withdrawn_by_recovery(ctx: context.RequestContext, revision: int) -> bool:
-    """Return whether a revision was still staged in a backup, and the recovered revision has replaced an earlier one."""
+    """Return whether a revision was still staged in a backup, and the recovered revision has replaced an
+    earlier one.
+    """
     records = ctx.state.records
     if records[revision].generation == ctx.state.version.generation or _of_revision(ctx, revision):
         return False
@@ -220,7 +219,9 @@ def _intermediate_revisions(ctx: context.RequestContext) -> range:
 
 
 def _was_superseded_while_waiting(rollout: state_records.Rollout | None) -> bool:
-    """Return whether a revision had no fault, but was superseded while some servers waited for their time to start it."""
+    """Return whether a revision had no fault, but was superseded while some servers waited for their time
+    to start it.
+    """
     if rollout is None or recorded_outcome(rollout) != convergence.RolloutState.RUNNING:
         return False
     # An older release, or a backup from before the next revision, has only recorded `keep`, which a window implies.
@@ -235,9 +236,7 @@ def default_rollback_revision(ctx: context.RequestContext) -> int:
 def _revisions_with_failed_change(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
     """Yield the revisions that still contain the failed change of an application from an earlier revision."""
     failed: set[str] = set()
-    for entry in reversed(
-        tracks.history_of_applications(ctx.state, ()) if tracks.application_names(ctx.state) else ()
-    ):
+    for entry in reversed(tracks.history_of_applications(ctx.state, ()) if tracks.application_names(ctx.state) else ()):
         failed = failed.difference(entry.applications) if entry.applications else set()
         if outcomes.get(entry.version.revision) in _BAD:
             failed.update(entry.applications)
@@ -264,26 +263,16 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
     if active in refreshes:  # the change to undo is the one before
         changes = {entry.version.revision for entry in ctx.state.rollouts.values()} - refreshes - steps
         active = max((number for number in changes if number < active), default=active)
-    earlier = {number for number in records if number < active}.difference(
-        steps, _intermediate_revisions(ctx)
-    )
+    earlier = {number for number in records if number < active}.difference(steps, _intermediate_revisions(ctx))
     if ctx.applications:
-        earlier &= {
-            entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)
-        }
+        earlier &= {entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)}
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
     if not ctx.applications:
-        outcomes |= dict.fromkeys(
-            outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED
-        )
+        outcomes |= dict.fromkeys(outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED)
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
     candidates = (
-        *(
-            one
-            for one in other
-            if outcomes[one] in _GOOD or _was_superseded_while_waiting(_of_revision(ctx, one))
-        ),
+        *(one for one in other if outcomes[one] in _GOOD or _was_superseded_while_waiting(_of_revision(ctx, one))),
         *(number for number in other if outcomes[number] not in _BAD),
         *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
     )

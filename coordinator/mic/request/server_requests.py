@@ -280,9 +280,7 @@ class ServerRequests:
             request.encoded = data
         return data
 
-    def _response(
-        self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer
-    ) -> Response | Failure:
+    def _response(self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer) -> Response | Failure:
         code, data = call.result
         if not code:
             try:

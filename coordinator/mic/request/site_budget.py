@@ -20,9 +20,7 @@ async def send(ctx: context.RequestContext, site: names.SiteName, piece: pacing.
     await lines.wait(site, site_lines.Direction.TO_SITE, piece, bytes_per_s(ctx, site))
 
 
-async def wait_to_receive(
-    ctx: context.RequestContext, site: names.SiteName, piece: pacing.PendingChunk
-) -> None:
+async def wait_to_receive(ctx: context.RequestContext, site: names.SiteName, piece: pacing.PendingChunk) -> None:
     """Wait until a piece may be requested from a site."""
     lines = ctx.component(site_lines.SiteBudgets)
     await lines.wait(site, site_lines.Direction.FROM_SITE, piece, bytes_per_s(ctx, site))

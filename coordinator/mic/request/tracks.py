@@ -59,9 +59,7 @@ def timers_of(ctx: context.RequestContext, track: str) -> rollout_progress.Progr
 
 def application_names(state: mic_state.State) -> tuple[str, ...]:
     """Return the applications that are released independently, or an empty tuple if the system has none."""
-    return by_application.application_names(
-        None if state.content.target is None else state.content.target.content
-    )
+    return by_application.application_names(None if state.content.target is None else state.content.target.content)
 
 
 def context_for_track(
@@ -84,11 +82,7 @@ def context_for_application(ctx: context.RequestContext, application: str) -> co
     if not application:
         return ctx
     if application not in (known := application_names(ctx.root.state)):
-        hint = (
-            f"the applications are {', '.join(known)}"
-            if known
-            else "the active document declares no applications"
-        )
+        hint = f"the applications are {', '.join(known)}" if known else "the active document declares no applications"
         raise errors.NotFoundError(
             f"there is no application {application[:64]}",
             hint=findings.suggest(application[:64], known, hint),
@@ -116,9 +110,7 @@ def context_for_history_entry(ctx: context.RequestContext, entry: records.Rollou
     """Return the view in which the rollout of a revision is evaluated."""
     if not entry.applications:
         return ctx.root
-    return context_for_track(
-        ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications
-    )
+    return context_for_track(ctx, entry.applications[0] if len(entry.applications) == 1 else JOINT, entry.applications)
 
 
 def joint_context(ctx: context.RequestContext) -> context.RequestContext:
@@ -137,7 +129,9 @@ def each_application(ctx: context.RequestContext) -> Iterator[context.RequestCon
 
 
 def busy_contexts(ctx: context.RequestContext) -> list[context.RequestContext]:
-    """Return the view of the joint track, and of each application that has an unfinished release or a pending change."""
+    """Return the view of the joint track, and of each application that has an unfinished release or a
+    pending change.
+    """
     state = ctx.root.state
     assert state.content.target is not None or not application_names(state)
     restart_policy = state.content.target.content.restart_policy if state.content.target else None
@@ -146,9 +140,7 @@ def busy_contexts(ctx: context.RequestContext) -> list[context.RequestContext]:
     found = (
         one.name
         for one in parts
-        if owing & {one.name, ""}
-        or one.early
-        or state.tracks.get(one.name, rollout_store.Latest()).unfinished
+        if owing & {one.name, ""} or one.early or state.tracks.get(one.name, rollout_store.Latest()).unfinished
     )
     return [joint_context(ctx), *(context_for_track(ctx, name) for name in found)]
 
@@ -168,9 +160,7 @@ def held_by_other_track(ctx: context.RequestContext) -> objects.HeldServers:
 
 def affects_applications(entry: records.Rollout, applications: Collection[str]) -> bool:
     """Return whether the revision of a history entry has changed one of these applications. No names stand for all."""
-    return not (entry.applications and applications) or any(
-        name in applications for name in entry.applications
-    )
+    return not (entry.applications and applications) or any(name in applications for name in entry.applications)
 
 
 def history_of_applications(state: mic_state.State, applications: Collection[str]) -> list[records.Rollout]:
@@ -224,9 +214,7 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
     )
 
 
-def _joint_restart_policy(
-    target: objects.Target, parts: Collection[objects.Application]
-) -> objects.RestartPolicy:
+def _joint_restart_policy(target: objects.Target, parts: Collection[objects.Application]) -> objects.RestartPolicy:
     """Return the settings of the joint track, with the queues and the freezes that its applications maintain."""
     policies = [one.restart_policy for one in parts if one.restart_policy is not None]
     return msgspec.structs.replace(

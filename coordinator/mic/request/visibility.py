@@ -38,9 +38,7 @@ def check_may_act(
         return
     expanded, hint = ctx.state.expanded, "use an account without a site limit, or ask an administrator"
     limit = f"your account is limited to the sites {person.sites}"
-    if server is not None and topology.site_by_server(expanded.document).get(server) not in (
-        sites(ctx, person) or ()
-    ):
+    if server is not None and topology.site_by_server(expanded.document).get(server) not in (sites(ctx, person) or ()):
         raise errors.NotAllowedError(f"{server} is at another site, but {limit}", hint=hint)
     if role:
         reached = [expanded.roles[names.RoleName(role)]] if role in expanded.roles else []
@@ -61,10 +59,7 @@ def sites_within(document: model.Document, limit: accounts.Sites) -> frozenset[n
         for patterns, labels in limit.choices
         for name, site in document.sites.items()
         if selection.matches(name, patterns)
-        and (
-            not labels
-            or all(_meets_label_condition(site.labels, condition) for condition in labels.split(","))
-        )
+        and (not labels or all(_meets_label_condition(site.labels, condition) for condition in labels.split(",")))
     )
 
 

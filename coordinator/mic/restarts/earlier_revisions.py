@@ -45,9 +45,7 @@ def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objec
         staged = tuple(sorted(withdrawn.get(revision, ())))
         result.append(objects.EarlierRevision(_pointer(state, revision), tuple(listed), withdrawn=staged))
         if runs := tuple(sorted(canaries_run.get(revision, ()))):
-            result.append(
-                objects.EarlierRevision(_pointer(state, revision + 1), tuple(listed), revision, runs)
-            )
+            result.append(objects.EarlierRevision(_pointer(state, revision + 1), tuple(listed), revision, runs))
     return tuple(result)
 
 
@@ -84,27 +82,20 @@ def _for_fixes(ctx: context.RequestContext, state: mic_state.State) -> Iterator[
             yield fix, entry.site
 
 
-def _for_undos(
-    ctx: context.RequestContext, state: mic_state.State
-) -> Iterator[tuple[_Need, tuple[int, ...]]]:
+def _for_undos(ctx: context.RequestContext, state: mic_state.State) -> Iterator[tuple[_Need, tuple[int, ...]]]:
     """Yield the undos that servers owe before later changes, each with the staged revision that it withdraws, if any. A
-    server starts the undo alone if the deadline of a confirmation passes, or if a freeze or a window delays the later changes.
+    server starts the undo alone if the deadline of a confirmation passes, or if a freeze or a window delays the later
+    changes.
     """
     changes = pending.changes_of(ctx, state)
-    undoing = set[str]().union(
-        *(one.servers for one in changes if one.change.conditions.kind == restarts.REVERT)
-    )
+    undoing = set[str]().union(*(one.servers for one in changes if one.change.conditions.kind == restarts.REVERT))
     for server, entry in ctx.convergence.targets.items() if undoing else ():
-        if (
-            entry.name not in undoing
-            or (runs := pending.running_revision(ctx, server)) not in ctx.state.records
-        ):
+        if entry.name not in undoing or (runs := pending.running_revision(ctx, server)) not in ctx.state.records:
             continue
         own = [
             one.change
             for one in changes
-            if entry.name in one.servers
-            and restarts.applies_to_switch(one.change, runs, state.version.revision)
+            if entry.name in one.servers and restarts.applies_to_switch(one.change, runs, state.version.revision)
         ]
         if undo := restarts.undo_revision(own):
             yield (undo, entry.site), ()
@@ -124,11 +115,7 @@ def _for_missed_rotations(ctx: context.RequestContext, state: mic_state.State) -
             running.setdefault(entry.site, set()).add(runs)
     for site, numbers in running.items():
         newest = max(numbers)
-        if (
-            len(numbers) > 1
-            and newest <= state.version.revision
-            and not rollout_history.was_never_active(ctx, newest)
-        ):
+        if len(numbers) > 1 and newest <= state.version.revision and not rollout_history.was_never_active(ctx, newest):
             yield newest, site
 
 
@@ -158,9 +145,7 @@ def _for_started_rotations(ctx: context.RequestContext, state: mic_state.State) 
             yield one.change.revision, site
 
 
-def _secrets_of(
-    state: mic_state.State, servers: Iterable[names.ServerName]
-) -> set[secret_references.Reference]:
+def _secrets_of(state: mic_state.State, servers: Iterable[names.ServerName]) -> set[secret_references.Reference]:
     return {one for server in servers for one in secret_references.of_server(state.expanded, server)}
 
 

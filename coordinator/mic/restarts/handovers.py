@@ -1,8 +1,8 @@
 """Adds the programs that follow a standby group to a forecast. The module is pure.
 
-If a change removes or moves the active instance of a group, or moves its data, another instance becomes active. The standbys and the
-programs that refer to the group then restart with its address, although their definitions have not changed. The
-standbys also restart if the active instance itself gets another address.
+If a change removes or moves the active instance of a group, or moves its data, another instance becomes active. The
+standbys and the programs that refer to the group then restart with its address, although their definitions have not
+changed. The standbys also restart if the active instance itself gets another address.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -27,34 +27,24 @@ def follower_restarts(
     """
     (running, final), by_name, seen = documents, {server.name: server for server in servers}, set()
     staying = {
-        (one.server, one.identity): one
-        for one in final.roles.values()
-        if "standby" in one.params and one.running
+        (one.server, one.identity): one for one in final.roles.values() if "standby" in one.params and one.running
     }
     for restart in found:
         name = restart.server.name
         for role in restart.stopped:
-            current = next(
-                (one for one in running if role in one.roles and one.roles[role].server == name), None
-            )
+            current = next((one for one in running if role in one.roles and one.roles[role].server == name), None)
             if current is None or "standby" not in (placed := current.roles[role]).params:
                 continue
             after = staying.get((name, placed.identity))
-            address = (
-                None if after is None or departures.changes_data_directory(placed, after) else after.address
-            )
+            address = None if after is None or departures.changes_data_directory(placed, after) else after.address
             if address == placed.address or (name, role) in standbys or (name, role) in seen:
                 continue
             seen.add((name, role))
             timing = msgspec.structs.replace(restart.timing, keep=0)
-            for other in (
-                _programs_referring_to(current, placed) if address is None else _standbys(current, placed)
-            ):
+            for other in _programs_referring_to(current, placed) if address is None else _standbys(current, placed):
                 if (server := by_name.get(names.ServerName(other.server or ""))) is not None:
                     programs = (forecast.Program(other.name, forecast.RESTART, certain=False),)
-                    yield projection.Restart(
-                        server, programs, timing, forecast.HANDOVER, None, None, is_changed=False
-                    )
+                    yield projection.Restart(server, programs, timing, forecast.HANDOVER, None, None, is_changed=False)
 
 
 def _standbys(expanded: expansion.Expanded, active: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:

@@ -4,8 +4,8 @@ the list, and `protocol.restarts` interprets it.
 Invariants:
 
 - A server stays in the list until it has acknowledged the change, whether or not it is connected.
-- After an activation, the earlier changes of a server are combined into at most three entries, so the list does not grow
-  while a site stays offline.
+- After an activation, the earlier changes of a server are combined into at most three entries, so the list does not
+  grow while a site stays offline.
 """
 
 import functools
@@ -81,9 +81,7 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[PendingCh
     return tuple(_with_decoded_servers(one, ordered) for one in restart_policy.pending)
 
 
-def _with_decoded_servers(
-    change: objects.PendingChange, ordered: Sequence[names.ServerName]
-) -> PendingChange:
+def _with_decoded_servers(change: objects.PendingChange, ordered: Sequence[names.ServerName]) -> PendingChange:
     servers = restarts.selected_servers(change, ordered)
     return PendingChange(msgspec.structs.replace(change, listed=b"", others=()), servers)
 
@@ -115,9 +113,7 @@ def returns_of(state: mic_state.State) -> list[tuple[int, PendingChange]]:
     return [(one.unconfirmed, _with_decoded_servers(one.waiting, ordered)) for one in returns]
 
 
-def encode_changes(
-    changes: Iterable[PendingChange], document: model.Document
-) -> tuple[objects.PendingChange, ...]:
+def encode_changes(changes: Iterable[PendingChange], document: model.Document) -> tuple[objects.PendingChange, ...]:
     """Return the pending changes in the form for a target whose active revision has this document."""
     listed = [owed for owed in changes if owed.servers]
     ordered = sorted(document.servers) if listed else []
@@ -149,7 +145,9 @@ def with_conditions(owed: PendingChange, **changes: object) -> PendingChange:
 
 
 def with_suspended_urgency(owed: PendingChange) -> PendingChange:
-    """Return an urgent entry in a form that obeys a hold. A server agent treats an unknown kind as an immediate change."""
+    """Return an urgent entry in a form that obeys a hold. A server agent treats an unknown kind as an
+    immediate change.
+    """
     return with_conditions(owed, kind=_SUSPENDED + owed.change.conditions.kind)
 
 
@@ -215,9 +213,7 @@ def _predecessor(ctx: context.RequestContext, server: names.ServerId) -> objects
     """Return the membership record of the revoked server whose name `server` has taken over."""
     cache, admissions = ctx.component(_Predecessors), ctx.state.content.admissions
     if cache.admissions is not admissions:
-        records = (
-            one.content for one in admissions.values() if one.content.state is objects.AdmissionState.EXPELLED
-        )
+        records = (one.content for one in admissions.values() if one.content.state is objects.AdmissionState.EXPELLED)
         cache.admissions = admissions
         cache.by_name = {one.name: one for one in sorted(records, key=lambda one: one.serial)}
     entry = ctx.convergence.targets.get(server)
@@ -232,9 +228,7 @@ def _predecessor_version(
     if revoked is None or revoked.last_ran is None:
         return None
     wanted = (application,) if application else ctx.applications
-    return min(
-        (revoked.applications_ran.get(name, revoked.last_ran) for name in wanted), default=revoked.last_ran
-    )
+    return min((revoked.applications_ran.get(name, revoked.last_ran) for name in wanted), default=revoked.last_ran)
 
 
 def earlier_running_revisions(ctx: context.RequestContext) -> dict[int, set[names.ServerId]]:
@@ -295,16 +289,10 @@ def _restart_of(
         return known[1]
     found = []
     for application, running in since.items():
-        own = (
-            by_application.target_for_application(target.content, application)
-            if application
-            else target.content
-        )
+        own = by_application.target_for_application(target.content, application) if application else target.content
         wanted = effective.running_revision(own, server, entry.site).revision
         changes = [
-            one
-            for one in listed
-            if one.application == application and restarts.applies_to_switch(one, running, wanted)
+            one for one in listed if one.application == application and restarts.applies_to_switch(one, running, wanted)
         ]
         named = [one.revision for one in effective.earlier_revisions(own, entry.site)]
         fix = restarts.return_before_delay(own, changes, entry.site)
@@ -404,8 +392,7 @@ def carry_over(ctx: context.RequestContext, changes: Sequence[PendingChange]) ->
         canaries = frozenset(
             server
             for server in (owed.servers & known.keys() if change.conditions.period else ())
-            if (runs := running_revision(ctx, known[server], change.application)) > change.revision
-            and is_staged(runs)
+            if (runs := running_revision(ctx, known[server], change.application)) > change.revision and is_staged(runs)
         )
         if servers := canaries.union(*(one.servers for one in drop_started(ctx, (owed,)))):
             result.append(PendingChange(change, servers))
@@ -448,9 +435,7 @@ def compact_changes(changes: Sequence[PendingChange]) -> tuple[PendingChange, ..
 
 
 def _compact_application(changes: Sequence[PendingChange], application: str) -> tuple[PendingChange, ...]:
-    ordered = sorted(
-        (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
-    )
+    ordered = sorted((owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision)
     groups: dict[tuple[_ORDER, objects.RestartConditions], set[names.ServerName]] = {}
     for server, own in _by_server(ordered).items():
         for part, revision, conditions in _split_at_window_decision(own):
@@ -462,9 +447,7 @@ def _compact_application(changes: Sequence[PendingChange], application: str) -> 
             merged = revision if part == _FIX else newest[part, conditions]
             groups.setdefault(((part, merged), conditions), set()).update(servers)
     combined = (
-        PendingChange(
-            objects.PendingChange(key[0][1], key[1], application=application), frozenset(groups[key])
-        )
+        PendingChange(objects.PendingChange(key[0][1], key[1], application=application), frozenset(groups[key]))
         for key in sorted(groups, key=_order)
     )
     withdrawn = [owed for owed in changes if owed.change.withdrawn]
@@ -478,9 +461,7 @@ def _order(key: tuple[_ORDER, objects.RestartConditions]) -> tuple[_ORDER, tuple
 def _split_at_window_decision(
     changes: Sequence[objects.PendingChange],
 ) -> Iterator[tuple[int, int, objects.RestartConditions]]:
-    deciding = (
-        number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
-    )
+    deciding = (number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions))
     split = max(deciding, default=0)
     may_wait = split and not restarts.overrides_halt(changes[split - 1].conditions)
     fixed = restarts.urgent_prefix_length(changes[: split - 1]) if may_wait else 0
@@ -504,8 +485,7 @@ def with_edited_window(
         return changes
     earlier, period = (one.window or restarts.DOCUMENT for one in (before, after))
     return [
-        with_conditions(owed, period=period) if owed.change.conditions.period == earlier else owed
-        for owed in changes
+        with_conditions(owed, period=period) if owed.change.conditions.period == earlier else owed for owed in changes
     ]
 
 
@@ -533,8 +513,6 @@ def inline_removed_windows(
             result.append(owed)
             continue
         periods = {server: vanishing.get(sites[server], restarts.DOCUMENT) for server in owed.servers}
-        own = {
-            server: msgspec.structs.replace(conditions, period=period) for server, period in periods.items()
-        }
+        own = {server: msgspec.structs.replace(conditions, period=period) for server, period in periods.items()}
         result += group_by_conditions(owed.change.revision, own, owed.change.application)
     return tuple(result)

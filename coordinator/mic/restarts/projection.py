@@ -123,11 +123,7 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
     @property
     def stopped(self) -> list[names.RoleName]:
         """The roles whose programs are interrupted."""
-        return [
-            names.RoleName(one.role)
-            for one in self.programs
-            if one.action in {forecast.RESTART, forecast.STOP}
-        ]
+        return [names.RoleName(one.role) for one in self.programs if one.action in {forecast.RESTART, forecast.STOP}]
 
     @property
     def conditions(self) -> objects.RestartConditions:
@@ -155,8 +151,7 @@ def program_effects_by_server(
         for server, action in _actions_by_server(old, new, in_place).items():
             result.setdefault(server, {})[change.role] = forecast.Program(change.role, action, is_certain)
         was, becomes = (
-            one.server if isinstance(one, diff.Placement) else None
-            for one in (change.old_second, change.new_second)
+            one.server if isinstance(one, diff.Placement) else None for one in (change.old_second, change.new_second)
         )
         for server, action in _actions_by_server(was, becomes, in_place).items():
             programs = result.setdefault(server, {})
@@ -175,9 +170,7 @@ def _actions_by_server(
     return {server: action for server, action in actions.items() if server}
 
 
-def _depends_on_active_instance(
-    change: diff.RoleChange, old: expansion.Expanded, new: expansion.Expanded
-) -> bool:
+def _depends_on_active_instance(change: diff.RoleChange, old: expansion.Expanded, new: expansion.Expanded) -> bool:
     """Return whether a role changes only in its references to a standby group. They resolve to the active instance,
     whichever instance they name, so the program may keep running.
     """
@@ -186,13 +179,10 @@ def _depends_on_active_instance(
     if not all(one.path.startswith(("params.", "{")) for one in change.changes):
         return False
     roles = old.roles[change.role], change.placed
-    if not (
-        active_references.referenced_sets(old, roles[0]) or active_references.referenced_sets(new, roles[1])
-    ):
+    if not (active_references.referenced_sets(old, roles[0]) or active_references.referenced_sets(new, roles[1])):
         return False
     before, after = (
-        msgspec.structs.replace(one, references=dict.fromkeys(one.references, "")).running_params
-        for one in roles
+        msgspec.structs.replace(one, references=dict.fromkeys(one.references, "")).running_params for one in roles
     )
     return before == after
 
@@ -205,9 +195,7 @@ class Revisions:
         self.digests: dict[int, names.Digest] = {}
         self.documents: dict[names.Digest, model.Document] = {}
         self.differences: dict[_Pair, diff.Difference] = {}
-        self.comparisons: dict[
-            tuple[names.Digest, names.Digest, str], Mapping[names.ServerName, Programs]
-        ] = {}
+        self.comparisons: dict[tuple[names.Digest, names.Digest, str], Mapping[names.ServerName, Programs]] = {}
         self._application = ""
         self._newest: tuple[model.Document, ...] = ()
 
@@ -220,12 +208,8 @@ class Revisions:
     def reuse(self, earlier: "Revisions") -> None:
         """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
         needed = set(self.digests.values())
-        self.documents = {
-            key: one for key, one in earlier.documents.items() if key in needed
-        } | self.documents
-        self.comparisons |= {
-            key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key[:2])
-        }
+        self.documents = {key: one for key, one in earlier.documents.items() if key in needed} | self.documents
+        self.comparisons |= {key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key[:2])}
 
     def document(self, revision: int) -> model.Document:
         return self.documents[self.digests[revision]]
@@ -258,9 +242,7 @@ class TargetInterpreter:
     revision, and `former` supplies the time zone of a site that has been removed.
     """
 
-    def __init__(
-        self, target: objects.Target, active: model.Document, former: model.Document, wall: float
-    ) -> None:
+    def __init__(self, target: objects.Target, active: model.Document, former: model.Document, wall: float) -> None:
         self.target, self._active, self._former, self._wall = target, active, former, wall
         self._changes = pending.by_server(target, active)
         self._hold = objects.HeldServers() if target.restart_policy is None else target.restart_policy.hold
@@ -299,9 +281,7 @@ class TargetInterpreter:
             self._timings[key] = self.simulate_timing(server, owed, document)
         return self._timings[key]
 
-    def simulate_timing(
-        self, server: Server, owed: objects.RestartConditions, document: model.Document
-    ) -> Timing:
+    def simulate_timing(self, server: Server, owed: objects.RestartConditions, document: model.Document) -> Timing:
         """Follow the gate's answers from one wait to the next, as the server will."""
         site = server.site
         owed = msgspec.structs.replace(
@@ -309,9 +289,7 @@ class TargetInterpreter:
         )
         candidates = (document, server.running_document, self._active)
         known = next((one for one in candidates if one is not None and site in one.sites), self._former)
-        situation = restart_gate.situation(
-            self.target.restart_policy, owed, server.id, (site,), known, self._wall
-        )
+        situation = restart_gate.situation(self.target.restart_policy, owed, server.id, (site,), known, self._wall)
         restart, when, at = restart_gate.Restart(server.name, site, owed), str(forecast.NOW), 0.0
         while isinstance(wait := restart_gate.may_restart(restart, situation), restart_gate.Wait):
             when = wait.reason.value if when == forecast.NOW or not wait.until else when
@@ -319,9 +297,7 @@ class TargetInterpreter:
                 break
             at, situation = wait.until, msgspec.structs.replace(situation, wall=wait.until)
         local = dt.datetime.fromtimestamp(at, rollout_settings.timezone(known, site))
-        return Timing(
-            when, at, f"{local:%a %Y-%m-%d %H:%M} {situation.zone}" if at else "", owed.period, owed.keep
-        )
+        return Timing(when, at, f"{local:%a %Y-%m-%d %H:%M} {situation.zone}" if at else "", owed.period, owed.keep)
 
 
 class StagedRevision(msgspec.Struct, frozen=True):
@@ -384,9 +360,7 @@ class RestartPredictor:
         if not (fix := self._owed_undo(server) if delayed else 0):
             delayed = [one for one in found if one.timing.delays_fix]
             fix = self._owed_fix(server) if delayed else 0
-            if delayed and restarts.window_delays_return(
-                self._after.changes(server, self._after.revision(server))
-            ):
+            if delayed and restarts.window_delays_return(self._after.changes(server, self._after.revision(server))):
                 fix = self._owed_undo(server)
         carrying = [one for one in found if fix in one.waiting_revisions]
         if carrying and all(one in delayed for one in carrying):
@@ -435,7 +409,9 @@ class RestartPredictor:
         return msgspec.structs.replace(restart, waiting_revisions=remaining, cause=cause)
 
     def _switches(self, server: Server) -> Iterator[Restart]:
-        """Yield a server's restart under the committed target, and its restart for a revision that follows in a stage."""
+        """Yield a server's restart under the committed target, and its restart for a revision that follows
+        in a stage.
+        """
         wanted, staged = self._after.revision(server), self._staged
         own = self._revisions.programs(server, self._before.revision(server), wanted)
         first = self._restart(server, self._after, wanted, own)
@@ -465,8 +441,8 @@ class RestartPredictor:
             yield self._in_stage(later, staged)
 
     def _return_of_starting_canary(self, server: Server, wanted: int, own: Programs) -> Iterator[Restart]:
-        """Yield the return of a canary that may be starting a withdrawn revision at this moment. Once it has started that
-        revision, it no longer waits for the window of an earlier change.
+        """Yield the return of a canary that may be starting a withdrawn revision at this moment. Once it has started
+        that revision, it no longer waits for the window of an earlier change.
         """
         staged = self._before.revision(server)
         if server.runs == staged or not self._is_withdrawn(staged):
@@ -481,17 +457,13 @@ class RestartPredictor:
         """Yield the restart that a server owes if it enrolls before the staged revision becomes active."""
         staged = self._staged
         if staged and (programs := self._revisions.programs(server, server.runs, staged.revision)):
-            timing = staged.activation.simulate_timing(
-                server, owed, self._revisions.document(staged.revision)
-            )
+            timing = staged.activation.simulate_timing(server, owed, self._revisions.document(staged.revision))
             cause = forecast.CHANGE if staged.is_new else forecast.WAITING
             yield self._in_stage(
                 Restart(server, _mark_uncertain(programs), timing, cause, owed, None, staged.is_new), staged
             )
 
-    def _restart(
-        self, server: Server, target: TargetInterpreter, wanted: int, own: Programs
-    ) -> Restart | None:
+    def _restart(self, server: Server, target: TargetInterpreter, wanted: int, own: Programs) -> Restart | None:
         """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""
         revisions, expected = self._revisions, self._expected_revision(server, target)
         programs = revisions.programs(server, server.runs, wanted)
@@ -529,10 +501,7 @@ class RestartPredictor:
     def _is_withdrawn(self, revision: int) -> bool:
         """Return whether a revision is staged before the change, and the change neither activates nor continues it."""
         is_continued = self._staged is not None and not self._staged.is_new
-        return (
-            self._before.target.active.revision < revision != self._after.target.active.revision
-            and not is_continued
-        )
+        return self._before.target.active.revision < revision != self._after.target.active.revision and not is_continued
 
     def _switch(
         self, server: Server, target: TargetInterpreter, wanted: int, programs: Programs, *, is_own: bool
@@ -572,9 +541,7 @@ class RestartPredictor:
         if step.is_gradual and restart.server.id in self._stages and not timing.window:
             timing = msgspec.structs.replace(timing, keep=max(timing.keep, record.policy.keep))
         if len(record.steps) > 1:
-            timing = msgspec.structs.replace(
-                timing, when=forecast.STAGE, stage=step.stage, stage_number=index
-            )
+            timing = msgspec.structs.replace(timing, when=forecast.STAGE, stage=step.stage, stage_number=index)
         needs_approval = any(
             rollout_record.Precondition.APPROVAL in one.preconditions
             for one in record.steps[record.step + 1 : index + 1]
@@ -604,11 +571,7 @@ def reschedule(
 
 def mark_as_first_step(restart: Restart) -> Restart:
     """Mark a restart as part of the first step of a new migration, unless the server owed it anyway."""
-    timing = (
-        restart.timing
-        if restart.cause == forecast.WAITING
-        else msgspec.structs.replace(restart.timing, step=1)
-    )
+    timing = restart.timing if restart.cause == forecast.WAITING else msgspec.structs.replace(restart.timing, step=1)
     return msgspec.structs.replace(restart, timing=timing)
 
 
@@ -660,9 +623,7 @@ def _combine_programs(reported: Programs, expected: Programs, server: Server) ->
     """
     result = {program.role: program for program in _mark_uncertain(expected)}
     for program in reported:
-        result[program.role] = msgspec.structs.replace(
-            program, certain=server.online or program.role in result
-        )
+        result[program.role] = msgspec.structs.replace(program, certain=server.online or program.role in result)
     return tuple(result[name] for name in sorted(result))
 
 

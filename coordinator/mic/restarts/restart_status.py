@@ -57,9 +57,7 @@ def describe_for_site(
     return "; ".join(f"{wording.listing(sorted(listed))} {text}" for text, listed in sorted(by_text.items()))
 
 
-def _describe_undelivered(
-    ctx: context.RequestContext, server: names.ServerId, restart: pending.Restart
-) -> str:
+def _describe_undelivered(ctx: context.RequestContext, server: names.ServerId, restart: pending.Restart) -> str:
     """Describe the restart of an offline server whose last ack shows that it lacks the revision or its conditions.
     Return an empty string if the server has both, and will therefore restart without reconnecting.
     """
@@ -106,9 +104,7 @@ def _restart_policy(ctx: context.RequestContext) -> objects.RestartPolicy | None
     return None if target is None else target.content.restart_policy
 
 
-def _situation(
-    ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId
-) -> restart_gate.Situation:
+def _situation(ctx: context.RequestContext, restart: pending.Restart, server: names.ServerId) -> restart_gate.Situation:
     restart_policy, site = _restart_policy(ctx), ctx.convergence.targets[server].site
     restart_policy = restart_policy and msgspec.structs.replace(
         restart_policy, hold=restart_policy.hold.union(tracks.held_by_other_track(ctx))
@@ -151,9 +147,7 @@ def count_scheduled(ctx: context.RequestContext) -> int:
     for server, restart in pending.restarts_by_server(ctx).items():
         facts, owed = view.facts[server], restart.conditions
         is_counted = (
-            facts.links
-            and server not in view.in_maintenance
-            and not view.expected.is_reached_by_staged_rollout(server)
+            facts.links and server not in view.in_maintenance and not view.expected.is_reached_by_staged_rollout(server)
         )
         if is_counted and facts.ack is not None and restarts.awaited_revision(facts.ack) == restart.revision:
             is_closed = owed.period and facts.ack.code == messages.WINDOW_CLOSED
@@ -180,9 +174,7 @@ def count_waiting_on_others(ctx: context.RequestContext) -> int:
         ):
             is_earlier = ctx.state.last_change.revision not in restart.changes
             reasons = _delay_reasons(ctx, restart, server)
-            count += (
-                is_earlier and bool(restart.conditions.period or reasons)
-            ) or restarts.Reason.FREEZE in reasons
+            count += (is_earlier and bool(restart.conditions.period or reasons)) or restarts.Reason.FREEZE in reasons
     return count
 
 

@@ -36,9 +36,7 @@ def servers_sharing_secret(
             if any(one.name == reference.name for one in old):
                 rotated.add((role.site, reference.name))
     bound = (
-        users[key]
-        for key in rotated
-        if not has_stages or shared_secrets.needs_matching_versions(users[key], active)
+        users[key] for key in rotated if not has_stages or shared_secrets.needs_matching_versions(users[key], active)
     )
     servers = ({role.server for role in roles if role.server} for roles in bound)
     return {server for group in servers if len(group) > 1 for server in group}
@@ -59,9 +57,7 @@ def awaiting_downloads(ctx: context.RequestContext, difference: diff.Difference)
                 fetching.update(location.server for location in change.new_locations)
     entries = {server: entry for server, entry in view.targets.items() if entry.name in servers}
     sites = {
-        entry.site
-        for server, entry in entries.items()
-        if entry.name in fetching or _may_be_downloading(ctx, server)
+        entry.site for server, entry in entries.items() if entry.name in fetching or _may_be_downloading(ctx, server)
     }
     return {entry.name for entry in entries.values() if entry.site in sites}
 
@@ -71,9 +67,7 @@ def _may_be_downloading(ctx: context.RequestContext, server: names.ServerId) -> 
     view = ctx.convergence
     if server_facts.is_downloading(view.facts[server]):
         return True
-    is_unknown = (
-        not view.facts[server].links or pending.running_revision(ctx, server) < ctx.state.version.revision
-    )
+    is_unknown = not view.facts[server].links or pending.running_revision(ctx, server) < ctx.state.version.revision
     return is_unknown and bool(artifact_references.on_server(ctx.state.expanded, view.targets[server].name))
 
 
@@ -94,7 +88,8 @@ def joining_servers(
     ctx: context.RequestContext, difference: diff.Difference, earlier: Sequence[pending.PendingChange]
 ) -> dict[names.ServerName, str]:
     """Return the servers on which a change adds a user of a secret, while the site has yet to begin a rotation.
-    The new user gets the newest version, so it must not start before them. Each server maps to the window of those users.
+    The new user gets the newest version, so it must not start before them. Each server maps to the window of those
+    users.
     """
     active, result = ctx.state.expanded, dict[names.ServerName, str]()
     added = [one.placed for one in difference.roles if one.action is diff.RoleAction.START and one.placed]
@@ -123,7 +118,9 @@ def _secrets_in_use(
     revision: int,
     owing: Collection[names.ServerName],
 ) -> set[secret_references.Reference]:
-    """Return the secrets of the connected servers of a site that have reached `revision` and are not `owing` a rotation."""
+    """Return the secrets of the connected servers of a site that have reached `revision` and are not `owing` a
+    rotation.
+    """
     view = ctx.convergence
     return {
         reference

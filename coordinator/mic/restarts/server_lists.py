@@ -14,8 +14,8 @@ _Text = TypeVar("_Text", bound=str)
 
 
 def range_support(ctx: context.RequestContext) -> dict[names.ServerId, bool]:
-    """Return for each server whether all agents of its site read ranges. The servers of a site switch to a new secret or
-    port together, so one older agent decides for all of them.
+    """Return for each server whether all agents of its site read ranges. The servers of a site switch to a new secret
+    or port together, so one older agent decides for all of them.
     """
     view = ctx.convergence
     outdated = {
@@ -28,9 +28,7 @@ def range_support(ctx: context.RequestContext) -> dict[names.ServerId, bool]:
 
 def hold(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> objects.HeldServers:
     """Return the hold of a halted release for these servers."""
-    return objects.HeldServers.select(
-        servers, range_support(ctx) if len(servers) > limits.EARLY_SERVERS else {}
-    )
+    return objects.HeldServers.select(servers, range_support(ctx) if len(servers) > limits.EARLY_SERVERS else {})
 
 
 def share_bytes(ctx: context.RequestContext) -> int:

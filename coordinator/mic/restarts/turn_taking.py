@@ -1,7 +1,7 @@
 """Finds out what `keep` really achieves for the restarts of a forecast. The module is pure.
 
-A server switches to a revision as a whole, so a replica stays up only if it runs on another server, if the change leaves
-it alone, or if it is a numbered copy that keeps a worker process of its own and needs no port of another copy.
+A server switches to a revision as a whole, so a replica stays up only if it runs on another server, if the change
+leaves it alone, or if it is a numbered copy that keeps a worker process of its own and needs no port of another copy.
 """
 
 import collections
@@ -29,11 +29,7 @@ class TurnTaking:
         """The running replicas of each set, by site."""
         result: dict[str, dict[str | None, list[_Role]]] = collections.defaultdict(dict)
         for role in (*self._expanded.roles.values(), *self._expanded.seconds):
-            for name in (
-                {self._set_of(role, is_stage=False), self._set_of(role, is_stage=True)}
-                if role.running
-                else ()
-            ):
+            for name in {self._set_of(role, is_stage=False), self._set_of(role, is_stage=True)} if role.running else ():
                 result[name].setdefault(role.site, []).append(role)
         return result
 
@@ -70,10 +66,7 @@ class TurnTaking:
                     with_copies[key] = self._takes_turns_with_copies(role, restart, sites[role.site])
                 is_covered = with_copies[key] or any(
                     (other.server, other.name) not in stopping
-                    or (
-                        other.server != restart.server.name
-                        and not (is_elsewhere and keep_per == replica_sets.SYSTEM)
-                    )
+                    or (other.server != restart.server.name and not (is_elsewhere and keep_per == replica_sets.SYSTEM))
                     for other in sites[role.site]
                 )
                 turns.append(is_covered or is_elsewhere)
@@ -81,9 +74,7 @@ class TurnTaking:
                     interrupted.add(name.removeprefix("role "))
         return any(turns) or not turns, tuple(sorted(interrupted))
 
-    def _takes_turns_with_copies(
-        self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]
-    ) -> bool:
+    def _takes_turns_with_copies(self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]) -> bool:
         """Predict what `servershell.workers.copy_turns` decides."""
         copies = [one.name for one in replica_sets.copies_on_server(role, replicas)]
         if len(copies) <= 1 or restart.server.protocol < features.COPY_TURNS.since:
@@ -94,9 +85,7 @@ class TurnTaking:
         )
         staying = before.keys() & after.keys()
         held = {before[name] for name in staying} - {None}
-        return len(staying) > 1 and all(
-            after[name] == before[name] or after[name] not in held for name in staying
-        )
+        return len(staying) > 1 and all(after[name] == before[name] or after[name] not in held for name in staying)
 
 
 def _closes_site(restart: projection.Restart, role: _Role) -> bool:

@@ -3,8 +3,9 @@
 A server runs one whole revision. If it was offline during an urgent change, it would start that change only together
 with the later release, in its window. The target therefore names the fix's own revision; see `earlier_revisions`.
 
-Components of 0.6.0 and before cannot read that. Their sites are offered the fix in the fields with which a staged rollout
-offers a revision to its canaries, unless a staged rollout, a prepared revision or a confirmation uses those fields.
+Components of 0.6.0 and before cannot read that. Their sites are offered the fix in the fields with which a staged
+rollout offers a revision to its canaries, unless a staged rollout, a prepared revision or a confirmation uses those
+fields.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -25,9 +26,7 @@ def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> di
     """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
     assert state.content.target is not None
     view, target, changes = ctx.convergence, state.content.target.content, pending.changes_of(ctx, state)
-    fixing = set[str]().union(
-        *(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions))
-    )
+    fixing = set[str]().union(*(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions)))
     result = {}
     for server, entry in view.targets.items() if fixing else ():
         if entry.name not in fixing or view.facts[server].ack is None:
@@ -55,15 +54,12 @@ def passed_revisions(state: mic_state.State, applications: Collection[str], revi
     releases = [
         (one.first_version.revision, one.version.revision)
         for latest in state.tracks.values()
-        if (one := latest.staged)
-        and (not (applications and one.applications) or {*applications} & {*one.applications})
+        if (one := latest.staged) and (not (applications and one.applications) or {*applications} & {*one.applications})
     ]
     releases += (
         (one.first_revision, one.version.revision)
         for one in entries
-        if one.first_revision
-        and tracks.affects_applications(one, applications)
-        and not _is_undone(state, one)
+        if one.first_revision and tracks.affects_applications(one, applications) and not _is_undone(state, one)
     )
     first = min((first for first, last in releases if first < revision < last), default=revision)
     active = {one.version.revision for one in entries if one.state != convergence.RolloutState.ABORTED}
@@ -110,7 +106,9 @@ def offered_fix(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]
 
 
 def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
-    """Return what the target should offer to the `outdated_sites` now. The servers that have begun with a fix finish before the next fix."""
+    """Return what the target should offer to the `outdated_sites` now. The servers that have begun with a fix finish
+    before the next fix.
+    """
     state, view = ctx.state, ctx.convergence
     assert state.content.target is not None
     if is_fix_slot_taken(state):
@@ -138,9 +136,7 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
 
 
 def _with_staged_release(ctx: context.RequestContext, server: names.ServerId, fix: int) -> int:
-    is_canary = pending.running_revision(ctx, server) in passed_revisions(
-        ctx.root.state, ctx.applications, fix
-    )
+    is_canary = pending.running_revision(ctx, server) in passed_revisions(ctx.root.state, ctx.applications, fix)
     return fix + 1 if is_canary else fix
 
 
@@ -167,7 +163,10 @@ def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]
             PROBLEM,
             problems.WARNING,
             f"site {site} still lacks the urgent revision {revision}",
-            "a later release delays the fix, which the site's older Tiercast cannot start alone until the rollout in progress has ended"
+            (
+                "a later release delays the fix, which the site's older Tiercast cannot start alone until the rollout "
+                "in progress has ended"
+            )
             if revision in ctx.state.records
             else "a later release delays the fix, whose own document is no longer stored",
             "tiercast rollout",

@@ -1,4 +1,6 @@
-"""Plans one release of a configuration change, and resolves its policy. The result has not been checked by `guards` yet."""
+"""Plans one release of a configuration change, and resolves its policy. The result has not been checked by `guards`
+yet.
+"""
 
 from collections.abc import Iterator
 
@@ -50,9 +52,7 @@ async def propose(
     requested = change.adopted or await secret_pins.pin_secrets(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     if change.options.urgent and not (change.adopted or (record and record.migration)):
-        requested = await planning.run_in_thread_if_large(
-            requested, overtaking.with_former_site_names, ctx, requested
-        )
+        requested = await planning.run_in_thread_if_large(requested, overtaking.with_former_site_names, ctx, requested)
     course = await _choose_course(ctx, caller, change, requested)
     document, merged = course.document, course.merged
     change_plan = await planning.plan(ctx, document, caller.entry, restored=_restored_revision(ctx, change))
@@ -71,8 +71,7 @@ async def propose(
         replaces_release=course.replaces,
         leaves_halted_release=caller.team is None and bool(_remaining_halted_releases(ctx, change)),
         joins_migration=merged is not None,
-        is_irreversible=migration_plan is not None
-        and any(step.final or step.action for step in migration_plan.steps),
+        is_irreversible=migration_plan is not None and any(step.final or step.action for step in migration_plan.steps),
         is_mode_0_2=bool(ctx.mode(caller)),
         is_of_team=caller.team is not None,
         overruled_teams=await policy_inputs.overruled_teams(ctx, change, document, change_plan.difference),
@@ -142,9 +141,7 @@ async def _choose_course(
         return _Course(*documents, passes=True)
     if await precedence.replaces_release(ctx, change, requested):
         return _Course(requested, replaces=True)
-    if ctx.state.latest_rollout.in_progress is None and await precedence.rotation_passes_applications(
-        ctx, change
-    ):
+    if ctx.state.latest_rollout.in_progress is None and await precedence.rotation_passes_applications(ctx, change):
         return _Course(requested, passes=True, is_pin_or_rotation=True)
     return await _merge_with_running(ctx, change, requested, passes=False)
 
@@ -161,12 +158,8 @@ def _resolve_policy(
     """
     requested, document = documents
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
-    settings, contradictions = policy_inputs.settings_of_change(
-        ctx, change, requested.document, change_plan.difference
-    )
-    facts = msgspec.structs.replace(
-        facts, implies_keep=facts.implies_keep or settings is not requested.document
-    )
+    settings, contradictions = policy_inputs.settings_of_change(ctx, change, requested.document, change_plan.difference)
+    facts = msgspec.structs.replace(facts, implies_keep=facts.implies_keep or settings is not requested.document)
     resolved = policy.resolve(kind, change.options, settings, facts)
     policy_inputs.check_contradictions(kind, resolved, contradictions)
     warnings = (
@@ -211,9 +204,7 @@ async def _add_context_warnings(
             *await undone.warnings(ctx, document, change_plan.difference),
             *await receiver_warnings.for_document(ctx, document.document),
         )
-    warnings += tuple(
-        transition.RuleWarning(renames.RULE, staged_renames.warning(one)) for one in stopped_renames
-    )
+    warnings += tuple(transition.RuleWarning(renames.RULE, staged_renames.warning(one)) for one in stopped_renames)
     if change_plan.verdict != "unchanged":
         warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (

@@ -87,9 +87,7 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
     """
     built, team = await _build(ctx, proposal), proposal.caller.team
     txn, response = built.txn, built.response
-    if team is None or not (
-        left := await team_limits.servers_left_waiting(txn.ctx, team, proposal, txn.state)
-    ):
+    if team is None or not (left := await team_limits.servers_left_waiting(txn.ctx, team, proposal, txn.state)):
         return built
     txn.keep_waiting(left)
     warning = (
@@ -146,8 +144,8 @@ async def _repeat_active_document(txn: transaction.Transaction, proposal: reques
 
 
 def _is_last_rollout_superseded(ctx: context.RequestContext) -> bool:
-    """Return whether the last change of a track was a joint release that another of its applications has since left behind.
-    The outcome of that rollout says nothing about the track.
+    """Return whether the last change of a track was a joint release that another of its applications has since left
+    behind. The outcome of that rollout says nothing about the track.
     """
     entry = ctx.state.rollouts.get(ctx.state.rollout)
     return entry is not None and tracks.context_for_history_entry(ctx, entry).state.rollout != entry.id
@@ -160,19 +158,13 @@ async def _pass_rollout(
     if running is None:
         await engine.activate_without_rollout(txn, revision, policy)
     else:
-        txn.save(
-            await engine.overtake_rollout(txn, running, revision, policy, proposal.staged, proposal.amendment)
-        )
+        txn.save(await engine.overtake_rollout(txn, running, revision, policy, proposal.staged, proposal.amendment))
     if proposal.is_pin_or_rotation and revision.difference.roles and not policy.is_plain:
-        record = await _mark_shared_part_change(
-            txn.ctx, _record_without_steps(txn.ctx, proposal), revision.document
-        )
+        record = await _mark_shared_part_change(txn.ctx, _record_without_steps(txn.ctx, proposal), revision.document)
         owed_records.watch_passing_change(txn, record)
     state = txn.state
     traceparent = trace_context.rollout_header(proposal.caller.trace, state.rollout)
-    return base.Applied(
-        state.version, revision.document.digest, state.rollout, False, traceparent=traceparent
-    )
+    return base.Applied(state.version, revision.document.digest, state.rollout, False, traceparent=traceparent)
 
 
 async def forecast_of(
@@ -253,9 +245,7 @@ async def _begin(
     first, txn.detail = proposal.migration_steps[0], f"migration {record.id}: {record.message}"
     if first.action is None and all(gate.is_met for gate in first.gates):
         record = await engine.begin_migration_step(txn, record, first, documents)
-    elif conditions.opens_all_windows(
-        record.policy
-    ):  # the first step may wait for the servers that wait for a window
+    elif conditions.opens_all_windows(record.policy):  # the first step may wait for the servers that wait for a window
         opened = conditions.without_windows(pending.changes_of(ctx, txn.state), forced=record.policy.forced)
         txn.set_restart_policy(conditions.with_changes(txn.state, opened))
     txn.save(record, documents)
@@ -272,9 +262,7 @@ async def _mark_shared_part_change(
         return record
     others = write_back.other_tracks_staged_rollouts(ctx) if record.is_staged else ()
     if other := next((one for one in others if one.changes_shared_part), None):
-        raise guards.rollout_conflict_error(
-            other, ", and both changes edit the document outside `applications`"
-        )
+        raise guards.rollout_conflict_error(other, ", and both changes edit the document outside `applications`")
     return msgspec.structs.replace(record, changes_shared_part=True)
 
 
@@ -296,9 +284,7 @@ async def _join_running_rollout(
     """
     document, merged = proposal.document, proposal.merged
     if record.migration is None or merged is None:
-        return msgspec.structs.replace(
-            response_for(proposal.caller, record, txn.state.rollout), unchanged=True
-        )
+        return msgspec.structs.replace(response_for(proposal.caller, record, txn.state.rollout), unchanged=True)
     is_goal = rollout_record.is_final_document_active(record, proposal.requested.digest)
     stranded = tuple(sorted({*record.migration.stranded, *proposal.stranded}))
     if not proposal.is_unchanged:
@@ -312,9 +298,7 @@ async def _join_running_rollout(
         document.digest,
         txn.state.rollout,
         proposal.is_unchanged,
-        warnings=()
-        if is_goal
-        else (f"{guards.describe(record)} continues, and its result includes this change",),
+        warnings=() if is_goal else (f"{guards.describe(record)} continues, and its result includes this change",),
         traceparent=trace_context.rollout_header(proposal.caller.trace, txn.state.rollout),
         migration=record.id if is_goal else "",
     )
@@ -335,7 +319,8 @@ async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.
             policy.confirm_s or prepares or (is_delayed and await _drops_unconfirmed_values(ctx, proposal))
         ):
             raise request.InProgressError(
-                f"{guards.describe(record)} is not confirmed, and this change would leave it in force without its deadline",
+                f"{guards.describe(record)} is not confirmed, and this change would leave it in force "
+                "without its deadline",
                 hint="undo the migration with `tiercast rollout abort` or keep it with `tiercast rollout confirm`, and "
                 "then repeat the command; or replace it with `--replace --now` and no other rollout option",
             )
@@ -344,9 +329,7 @@ async def must_abort_unconfirmed(ctx: context.RequestContext, proposal: request.
         return False
     if policy.confirm_s or prepares:
         return True
-    may_wait = policy.keep or (
-        not policy.forced and conditions.postponing_servers(ctx, proposal.plan.difference)
-    )
+    may_wait = policy.keep or (not policy.forced and conditions.postponing_servers(ctx, proposal.plan.difference))
     if policy.is_plain and not (may_wait or policy.skip_frozen or proposal.migration_steps):
         return False
     return await _drops_unconfirmed_values(ctx, proposal)
@@ -365,9 +348,7 @@ async def _drops_unconfirmed_values(ctx: context.RequestContext, proposal: reque
         )
     else:
         scope = await scopes.of_revision(ctx, record.own_revision)
-    expanded = await planning.run_in_thread_if_large(
-        proposal.document, expansion.expand, proposal.document.document
-    )
+    expanded = await planning.run_in_thread_if_large(proposal.document, expansion.expand, proposal.document.document)
     if scope is None or scope.servers_losing_values(ctx.state.expanded, expanded):
         return True
     altered = model.changed_names(ctx.state.document.servers, expanded.document.servers)
@@ -390,9 +371,7 @@ async def abort_unconfirmed(ctx: context.RequestContext, proposal: request.Propo
         ctx, await forecast.predict_for_transaction(txn), record, state, source_note=txn.source_note
     )
     response = base.Applied(state.version, state.content.digest, state.rollout, False, forecast=predicted)
-    return BuiltChange(
-        txn, msgspec.structs.replace(response, plan_text=forecast_text.append_forecast(text, predicted))
-    )
+    return BuiltChange(txn, msgspec.structs.replace(response, plan_text=forecast_text.append_forecast(text, predicted)))
 
 
 async def abort_migration(
@@ -456,7 +435,10 @@ def _confirmation_warnings(txn: transaction.Transaction, proposal: request.Propo
         return
     if proposal.is_unchanged and record.confirmation.until:
         deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
-        yield f"revision {record.version.revision} is reverted at {wording.format_time(deadline.timestamp())} unless you run `tiercast confirm`"
+        yield (
+            f"revision {record.version.revision} is reverted at {wording.format_time(deadline.timestamp())} unless "
+            "you run `tiercast confirm`"
+        )
     elif record.policy.window:
         yield "the --confirm timer keeps running while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:

@@ -38,9 +38,7 @@ _SHOW_ROLLOUT = "run `tiercast rollout` to see the current rollout"
 _PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried"}
 
 
-async def steer(
-    ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
-) -> stages.StagesView:
+async def steer(ctx: context.RequestContext, caller: context.Caller, request: stages.Steer) -> stages.StagesView:
     """Apply an action to the current rollout. Raises `NotFoundError` if there is no such rollout, `ConflictError`
     if its revision or state does not allow the action, and `RefusedError` if a rule forbids the action.
     """
@@ -61,11 +59,9 @@ async def steer(
         return msgspec.structs.replace(view, forecast=predicted or msgspec.UNSET)
 
 
-async def _tracks_to_steer(
-    ctx: context.RequestContext, request: stages.Steer
-) -> list[context.RequestContext]:
-    """Return the tracks that a request acts on. Raises `ConflictError` if an abort or a skip could mean several, or if a
-    request for one application would act on others too.
+async def _tracks_to_steer(ctx: context.RequestContext, request: stages.Steer) -> list[context.RequestContext]:
+    """Return the tracks that a request acts on. Raises `ConflictError` if an abort or a skip could mean several, or if
+    a request for one application would act on others too.
     """
     default = selection.track_for_request(ctx, request.application, request.revision)
     if request.application and default.applications != {request.application}:
@@ -82,9 +78,7 @@ async def _tracks_to_steer(
         if request.action == "skip" and request.server:
             is_chosen = bool(own.track) and request.server in _servers_waiting_for_replicas(own)
         else:
-            is_chosen = any(one.state in allowed for one in records) or (
-                request.now and bool(own.track or records)
-            )
+            is_chosen = any(one.state in allowed for one in records) or (request.now and bool(own.track or records))
         if is_chosen:
             found.append((own, records))
     if len(found) > 1 and request.action in {"abort", "skip"} and not request.server:
@@ -102,11 +96,7 @@ async def _joint_release_meant(ctx: context.RequestContext, request: stages.Stee
 
     def candidates(view: context.RequestContext) -> list[Record]:
         unfinished = view.state.latest_rollout.unfinished
-        return [
-            one
-            for one in unfinished
-            if one.id in listed and selection.matches_revision(one, request.revision)
-        ]
+        return [one for one in unfinished if one.id in listed and selection.matches_revision(one, request.revision)]
 
     joint, own = candidates(root), candidates(ctx)
     if not (request.any_kind and joint) or any(one.state in {*allowed, result} for one in own):
@@ -151,9 +141,7 @@ async def _steer_track(
 ) -> forecast_types.Forecast | None:
     record = views.select_rollout(ctx, any_kind=request.any_kind)
     owed = await team_limits.own_releases(ctx, caller, await _owed_to_steer(ctx, record, request))
-    is_current = (
-        selection.matches_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
-    )
+    is_current = selection.matches_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
     if not (owed or is_current or request.action == "skip" or request.now):
         raise _no_such_release_error(ctx, record, request)
     if request.action == "abort" and request.any_kind and not request.revision:
@@ -189,9 +177,7 @@ def _is_action_allowed(ctx: context.RequestContext, record: Record, action: str)
     return record.state in _TRANSITIONS[action][0] and not views.is_only_prepared(ctx, record)
 
 
-def _no_such_release_error(
-    ctx: context.RequestContext, record: Record, request: stages.Steer
-) -> errors.ConflictError:
+def _no_such_release_error(ctx: context.RequestContext, record: Record, request: stages.Steer) -> errors.ConflictError:
     for one in (record, *ctx.state.latest_rollout.owed):
         if selection.matches_revision(one, request.revision) and not one.is_replaced:
             return _nothing_to_do_error(ctx, one, request.action)
@@ -216,9 +202,7 @@ async def _owed_to_steer(ctx: context.RequestContext, current: Record, request: 
             result,
         }  # a repeated request succeeds, unless that would hide the current rollout's error
     if request.action != "abort" or request.revision:
-        return [
-            one for one in owed if selection.matches_revision(one, request.revision) and one.state in allowed
-        ]
+        return [one for one in owed if selection.matches_revision(one, request.revision) and one.state in allowed]
     others = [one for one in owed if one.id != current.id]
     if others and await _is_ambiguous(ctx, current, others):
         choices = (
@@ -266,9 +250,7 @@ async def _steer_current(
     return None
 
 
-async def _steer_owed(
-    ctx: context.RequestContext, caller: context.Caller, owed: list[Record], action: str
-) -> None:
+async def _steer_owed(ctx: context.RequestContext, caller: context.Caller, owed: list[Record], action: str) -> None:
     """Pause, resume or retry owed releases."""
     txn, result = transaction.Transaction(ctx, caller), _TRANSITIONS[action][1]
     changing = [record for record in owed if record.state is not result]
@@ -278,9 +260,7 @@ async def _steer_owed(
     for record in changing:
         if result is State.RUNNING:
             txn.save_owed(
-                owed_releases.resume_release(
-                    tracks.context_for_release(ctx, record).convergence, record, reason
-                )
+                owed_releases.resume_release(tracks.context_for_release(ctx, record).convergence, record, reason)
             )
         else:
             txn.save_owed(rollout_record.with_state(record, result, reason))
@@ -292,10 +272,10 @@ async def _steer_owed(
 async def _abort(
     ctx: context.RequestContext, caller: context.Caller, record: Record, *, is_owed: bool, dry_run: bool
 ) -> forecast_types.Forecast:
-    """Undo a release, and return the forecast. If the undo needs a migration, the joint track takes the release over."""
-    txn = transaction.Transaction(
-        tracks.context_for_change(ctx, record.applications) if is_owed else ctx, caller
-    )
+    """Undo a release, and return the forecast. If the undo needs a migration, the joint track takes the
+    release over.
+    """
+    txn = transaction.Transaction(tracks.context_for_change(ctx, record.applications) if is_owed else ctx, caller)
     reason = f"aborted by {caller.name}"
     try:
         if is_owed:
@@ -378,12 +358,11 @@ async def _perform_action(
 def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
     if views.is_unfinished(ctx, record):
         return errors.ConflictError(
-            f"revision {record.first_version.revision} was released to all servers together, so there is nothing to {action}",
+            f"revision {record.first_version.revision} was released to all servers together, so there "
+            f"is nothing to {action}",
             hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort`",
         )
-    possible = [
-        f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states
-    ]
+    possible = [f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states]
     return errors.ConflictError(
         f"the rollout of revision {record.first_version.revision} is {record.state}, so there is nothing to {action}",
         hint=f"run {' or '.join(possible)}"
@@ -410,9 +389,7 @@ def _servers_waiting_for_replicas(ctx: context.RequestContext) -> dict[names.Ser
     target = ctx.state.content.target
     hold = target.content.restart_policy.hold if target and target.content.restart_policy else None
     if hold is not None and hold.for_replicas:
-        blocked |= {
-            entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers
-        }
+        blocked |= {entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers}
     view = ctx.convergence
     for release in _stopped_releases(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted_servers(view, release, release.owing)
@@ -430,9 +407,7 @@ async def _exempt_from_keep(ctx: context.RequestContext, caller: context.Caller,
     """
     blocked, record = _servers_waiting_for_replicas(ctx), ctx.state.latest_rollout.in_progress
     if (server := blocked.get(names.ServerName(name))) is None:
-        waiting = (
-            f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
-        )
+        waiting = f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
         raise errors.ConflictError(
             f"{name[:64]} is not a connected server that is waiting for other replicas" if name else waiting,
             hint="to let one of the waiting servers restart, run `tiercast rollout skip --on SERVER`"
@@ -449,9 +424,7 @@ async def _exempt_from_keep(ctx: context.RequestContext, caller: context.Caller,
     await txn.commit()
 
 
-async def confirm(
-    ctx: context.RequestContext, caller: context.Caller, request: stages.Confirm
-) -> stages.Trial:
+async def confirm(ctx: context.RequestContext, caller: context.Caller, request: stages.Confirm) -> stages.Trial:
     """Confirm a change that was applied with `--confirm`, so that it is not reverted. Raises `NotFoundError` if no
     revision needs a confirmation, and `ConflictError` if the deadline has passed.
     """
@@ -493,9 +466,7 @@ def _check_confirm_deadline(ctx: context.RequestContext, record: Record) -> None
     )
 
 
-async def withdraw(
-    ctx: context.RequestContext, caller: context.Caller, request: prepare.Withdraw
-) -> prepare.Withdrawn:
+async def withdraw(ctx: context.RequestContext, caller: context.Caller, request: prepare.Withdraw) -> prepare.Withdrawn:
     """Withdraw the prepared revision. Its number is never used again. Raises `NotFoundError` if no revision is
     prepared, and `ConflictError` if another revision is prepared or its rollout is in progress.
     """

@@ -1,8 +1,8 @@
 """The single entry point for configuration changes: apply, rollback, prepare and plan.
 
 Every request goes through the same phases: detect a retry, load the document, divide it into releases (`routing`), plan
-each of them (`proposing`), run the checks in `guards`, build the transaction (`starting`), and commit. A dry run and a plan
-omit the commit. A plan does not take the write lock either, because read-only users may request a plan.
+each of them (`proposing`), run the checks in `guards`, build the transaction (`starting`), and commit. A dry run and a
+plan omit the commit. A plan does not take the write lock either, because read-only users may request a plan.
 """
 
 from collections.abc import Sequence
@@ -50,9 +50,7 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
         return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
 
 
-async def rollback(
-    ctx: context.RequestContext, caller: context.Caller, arguments: base.Rollback
-) -> base.Applied:
+async def rollback(ctx: context.RequestContext, caller: context.Caller, arguments: base.Rollback) -> base.Applied:
     """Restore the document of an earlier revision, or abort the migration in progress. Raises the same errors as
     `apply`.
     """
@@ -67,9 +65,7 @@ async def rollback(
     return await submit(ctx, caller, change)
 
 
-async def prepare(
-    ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply
-) -> prepare_types.Prepared:
+async def prepare(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> prepare_types.Prepared:
     """Distribute a document without running it. Raises the same errors as `apply`."""
     change = _change_request(caller, arguments, source=arguments.source, kind=Kind.PREPARE, steps=0)
     applied = await submit(ctx, caller, change)
@@ -84,16 +80,12 @@ def _change_request(
     caller: context.Caller, arguments: base.Apply | base.Rollback, **fields: object
 ) -> request.ChangeRequest:
     values = msgspec.structs.asdict(arguments)
-    fields = {
-        name: values[name] for name in request.ChangeRequest.__struct_fields__ if name in values
-    } | fields
+    fields = {name: values[name] for name in request.ChangeRequest.__struct_fields__ if name in values} | fields
     options = stages.options_of(arguments)
     return request.ChangeRequest(options=options, digest=idempotency.digest(caller, arguments), **fields)  # type: ignore[arg-type]  # the fields of the same name
 
 
-async def submit(
-    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
-) -> base.Applied:
+async def submit(ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest) -> base.Applied:
     """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, wait
     for those servers and try once more.
     """
@@ -102,17 +94,15 @@ async def submit(
         return await _submit(ctx, caller, change)
     except errors.TiercastError as error:
         cause = error if isinstance(error, request.RuleViolationError) else error.__cause__
-        is_about_absence = isinstance(
-            cause, request.RuleViolationError
-        ) and returning.may_pass_after_reconnect(cause.refusals)
+        is_about_absence = isinstance(cause, request.RuleViolationError) and returning.may_pass_after_reconnect(
+            cause.refusals
+        )
         if not is_about_absence or not await returning.wait_for_reconnect(ctx):
             raise
     return await _submit(ctx, caller, change)
 
 
-async def _submit(
-    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
-) -> base.Applied:
+async def _submit(ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest) -> base.Applied:
     if earlier := earlier_response(ctx, caller, change):
         return idempotency.cached_response(ctx, caller) or earlier
     document = change.adopted
@@ -120,24 +110,14 @@ async def _submit(
         document = await _load_pinned_document(ctx, change.source)
     async with ctx.write_lock:
         ctx.require_writable()
-        if earlier := earlier_response(
-            ctx, caller, change
-        ):  # the first attempt may have finished in the meantime
+        if earlier := earlier_response(ctx, caller, change):  # the first attempt may have finished in the meantime
             return idempotency.cached_response(ctx, caller) or earlier
         record = ctx.state.latest_rollout.in_progress
         if change.rotations:
             document = await secret_pins.active_document(ctx)
-        if (
-            document is None
-            and not change.application
-            and record
-            and record.migration
-            and not change.options.replace
-        ):
+        if document is None and not change.application and record and record.migration and not change.options.replace:
             txn = transaction.Transaction(ctx, caller, change.digest)
-            response = await _commit_unless_dry_run(
-                txn, change, await starting.abort_migration(txn, record, change)
-            )
+            response = await _commit_unless_dry_run(txn, change, await starting.abort_migration(txn, record, change))
         else:
             if document is None:
                 change, document = await _document_from_history(ctx, caller, change)
@@ -257,9 +237,7 @@ async def _check_shared_windows(
         one.document.document.applications != ctx.state.document.applications for one in parts
     )
     if calls or held or staged or leading or may_add_calls:
-        releases = [
-            (one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts
-        ]
+        releases = [(one.ctx, await proposing.propose(one.ctx, caller, one.change, one.document)) for one in parts]
         shared_windows.check(ctx, calls, held, releases)
         shared_windows.check_leading_sides(ctx, leading, releases)
         staged = await team_limits.unprotected_calls(ctx, caller, staged)
@@ -311,8 +289,8 @@ async def _check_and_drop_base(
     change: request.ChangeRequest,
     document: document_source.Prepared,
 ) -> request.ChangeRequest:
-    """In a system with applications, check the base that a request expects, and return the request without it. A request
-    for one application is not disturbed by the revisions of others.
+    """In a system with applications, check the base that a request expects, and return the request without it. A
+    request for one application is not disturbed by the revisions of others.
     """
     if not tracks.application_names(ctx.state):
         return change
@@ -322,16 +300,13 @@ async def _check_and_drop_base(
         is_same_base = change.if_base_digest in {"", planned.digest} and composition.all_have_sources(basis)
         if (
             is_same_base
-            and tracks.context_for_track(ctx, change.application).state.last_change.revision
-            <= change.if_revision
+            and tracks.context_for_track(ctx, change.application).state.last_change.revision <= change.if_revision
         ):
             expected = msgspec.structs.replace(change, if_revision=0, if_base_digest="")
             if change.if_digest:
                 texts = await composition.splice_sections(basis.texts, document.texts, (change.application,))
                 document = await composition.compile_source(ctx, texts)
-    guards.check_base(
-        ctx, expected, await _pinned_digest(ctx, caller, change, document) if change.if_digest else ""
-    )
+    guards.check_base(ctx, expected, await _pinned_digest(ctx, caller, change, document) if change.if_digest else "")
     return _without_expected_base(change)
 
 
@@ -341,9 +316,7 @@ async def _pinned_digest(
     change: request.ChangeRequest,
     document: document_source.Prepared,
 ) -> names.Digest:
-    return (
-        change.adopted or await secret_pins.pin_secrets(ctx, document, change.rotations, caller.name)
-    ).digest
+    return (change.adopted or await secret_pins.pin_secrets(ctx, document, change.rotations, caller.name)).digest
 
 
 async def _commit_apply(txn: transaction.Transaction, application: str) -> None:
@@ -383,9 +356,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
             parts = await routing.parts(after, caller, change, document)
             planned = await _plan_releases(after, caller, (change, document), parts, arguments)
             planned = combined_responses.plan_after_undo(undo.response, planned)
-            planned = msgspec.structs.replace(
-                planned, base=ctx.state.version, base_digest=ctx.state.content.digest
-            )
+            planned = msgspec.structs.replace(planned, base=ctx.state.version, base_digest=ctx.state.content.digest)
     if undo is None and not tracks.application_names(ctx.state):
         return planned
     return msgspec.structs.replace(planned, digest=await _pinned_digest(ctx, caller, change, document))
@@ -433,9 +404,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
     warnings = (*change_plan.warnings, *rejections, *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
-    if routing.concurrent_rollouts(ctx, change.applications) and any(
-        one.rule == "waits" for one in rejections
-    ):
+    if routing.concurrent_rollouts(ctx, change.applications) and any(one.rule == "waits" for one in rejections):
         is_possible = False
     predicted = (
         await starting.forecast_of(ctx, (await starting.build_transaction(ctx, proposal)).txn, proposal)
@@ -463,12 +432,8 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
     )
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)
-        planned = await plan_pages.with_steps(
-            ctx, planned, migration, full=arguments.full, opens_windows=opens
-        )
-        lines = (
-            f"warning {one.rule}: {one.message}" for one in (*proposal.warnings, *rejections, *exposures)
-        )
+        planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full, opens_windows=opens)
+        lines = (f"warning {one.rule}: {one.message}" for one in (*proposal.warnings, *rejections, *exposures))
         planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
     return msgspec.structs.replace(
         planned, text=forecast_text.append_forecast(planned.text, predicted, full=arguments.full)
@@ -521,7 +486,9 @@ async def _load_pinned_document(ctx: context.RequestContext, source: base.Source
 async def _with_default_rollback_target(
     ctx: context.RequestContext, change: request.ChangeRequest
 ) -> request.ChangeRequest:
-    """Choose what an application's rollback undoes. It withdraws a staged release, unless it is urgent and passes that."""
+    """Choose what an application's rollback undoes. It withdraws a staged release, unless it is urgent and
+    passes that.
+    """
     kept = await section_history.revision_after_withdrawal(ctx, change.application)
     if kept and (change.options.replace or not change.options.urgent):
         return msgspec.structs.replace(change, source=base.Source(revision=kept), withdraw_staged=True)
@@ -536,19 +503,19 @@ async def _with_default_rollback_target(
 async def _document_from_history(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> tuple[request.ChangeRequest, document_source.Prepared]:
-    """Return the document of a request that depends on the stored revisions: a rollback, or a change of one application."""
+    """Return the document of a request that depends on the stored revisions: a rollback, or a change of one
+    application.
+    """
     if change.application:
         if change.is_rollback:
             change = change if change.source.revision else await _with_default_rollback_target(ctx, change)
-            message = (
-                change.message or f"rollback of {change.application} to revision {change.source.revision}"
-            )
+            message = change.message or f"rollback of {change.application} to revision {change.source.revision}"
             change = msgspec.structs.replace(change, message=message)
         return change, await routing.with_section(ctx, caller, change.application, change.source)
     revision = change.source.revision or rollout_history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
     message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)
-    return msgspec.structs.replace(
-        change, message=message, source=source
-    ), await document_source.prepare_document(ctx, source)
+    return msgspec.structs.replace(change, message=message, source=source), await document_source.prepare_document(
+        ctx, source
+    )

@@ -27,9 +27,7 @@ PATTERNS = 100  # each is matched against every secret
 _PASSWORD_BYTES = 1024
 
 
-async def rotate(
-    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Rotate
-) -> secrets.Rotated:
+async def rotate(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Rotate) -> secrets.Rotated:
     """Rotate the secrets that match the patterns. Raises `NotFoundError` if a pattern matches nothing,
     `RefusedError` if a pattern matches a secret that is not a password, or any error of applying a revision.
     """
@@ -42,12 +40,9 @@ async def rotate(
             active = revisions.active_pins(ctx)
             rotations = await _new_versions(ctx, caller, arguments, active)
             rows = tuple(
-                secrets.NewVersion(one.secret.name, one.version.number, one.secret.name in active)
-                for one in rotations
+                secrets.NewVersion(one.secret.name, one.version.number, one.secret.name in active) for one in rotations
             )
-            message = (
-                f"rotated {wording.count(len(rows), 'secret')}: {wording.listing(row.name for row in rows)}"
-            )
+            message = f"rotated {wording.count(len(rows), 'secret')}: {wording.listing(row.name for row in rows)}"
             if not any(row.in_use for row in rows):
                 writes = tuple(operation for one in rotations for operation in one.operations)
                 if writes and not arguments.dry_run:
@@ -64,9 +59,7 @@ async def rotate(
         )
         applied = await submit.submit(ctx, caller, change)
     if applied.unchanged and any(one.operations for one in rotations) and not arguments.dry_run:
-        raise errors.ConflictError(
-            "another change has just removed the roles that use these secrets", hint="try again"
-        )
+        raise errors.ConflictError("another change has just removed the roles that use these secrets", hint="try again")
     return secrets.Rotated(rows, applied)
 
 
@@ -84,9 +77,7 @@ async def _new_versions(
             hint="use a narrower pattern; to change a URL, run `tiercast secret put`",
         )
     secrets_ = [stored.get(name) or secret_index.Secret(name, 0, ()) for name in names]
-    await _check_only_passwords_match(
-        ctx, [one for one in secrets_ if one.name not in arguments.patterns], active
-    )
+    await _check_only_passwords_match(ctx, [one for one in secrets_ if one.name not in arguments.patterns], active)
     live = await revisions.live_references(ctx)
     if upcoming := sorted({reference.name for reference in live}.intersection(names) - active.keys()):
         raise errors.ConflictError(
@@ -110,9 +101,7 @@ async def _new_versions(
     return tuple(rotations)
 
 
-def _matching_secret_names(
-    caller: context.Caller, patterns: tuple[str, ...], known: Collection[str]
-) -> list[str]:
+def _matching_secret_names(caller: context.Caller, patterns: tuple[str, ...], known: Collection[str]) -> list[str]:
     """Return the sorted names that match a pattern. The caller must be allowed to change each of these secrets."""
     if not 0 < len(patterns) <= PATTERNS or max(map(len, patterns)) > PATTERN_CHARACTERS:
         raise errors.UsageError(
@@ -126,9 +115,7 @@ def _matching_secret_names(
             hint = (
                 f"use the pattern '{folder}*'"
                 if any(name.startswith(folder) for name in visible)
-                else findings.suggest(
-                    pattern, visible, "run `tiercast secret list` to see the existing secrets"
-                )
+                else findings.suggest(pattern, visible, "run `tiercast secret list` to see the existing secrets")
             )
             raise errors.NotFoundError(f"no secret matches {pattern!r}", hint=hint)
         names.update(matched)
@@ -153,7 +140,8 @@ async def _check_only_passwords_match(
             unsuitable.append(secret.name)
     if unsuitable:
         raise errors.RefusedError(
-            f"a generated password cannot replace a file, a key or the client secret of single sign-on: {wording.listing(unsuitable)}",
+            "a generated password cannot replace a file, a key or the client secret of single sign-on: "
+            f"{wording.listing(unsuitable)}",
             hint="use a narrower pattern; to replace such a secret anyway, give its full name",
         )
 

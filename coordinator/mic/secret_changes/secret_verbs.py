@@ -34,12 +34,10 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
             ctx.require_writable()
-            if (
-                caller.person.rank < accounts.Rank.ADMINISTRATOR
-                and name in await revisions.receivers_by_secret(ctx)
-            ):
+            if caller.person.rank < accounts.Rank.ADMINISTRATOR and name in await revisions.receivers_by_secret(ctx):
                 raise errors.NotAllowedError(
-                    f"only an administrator can set the secret {name}, because it is the URL of a receiver of notifications"
+                    f"only an administrator can set the secret {name}, because it is the URL of a "
+                    "receiver of notifications"
                 )
             active = revisions.active_pins(ctx).get(name)
             restored = active and await _restore_lost(ctx, caller, arguments, active)
@@ -47,9 +45,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
             number = rotation.version.number
             if active is None:
                 return await _store_unused(ctx, caller, arguments, rotation)
-        message = f"secret {name}: version {number}" + (
-            f" ({arguments.message})" if arguments.message else ""
-        )
+        message = f"secret {name}: version {number}" + (f" ({arguments.message})" if arguments.message else "")
         # The digest is stored, so it covers the pin in place of the value, which could be guessed from it.
         without_value = msgspec.structs.replace(arguments, value=rotation.version.pin.encode())
         change = request.ChangeRequest(
@@ -64,7 +60,8 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         applied = await submit.submit(ctx, caller, change)
     if applied.unchanged and rotation.operations and not arguments.dry_run:
         raise errors.ConflictError(
-            f"the new value was not stored, because another change has just removed the roles that use the secret {name}",
+            "the new value was not stored, because another change has just removed the roles that use "
+            f"the secret {name}",
             hint="try again",
         )
     return secrets.Stored(name, number, applied.unchanged, applied, active.version)
@@ -139,9 +136,7 @@ async def _store_unused(
     if not (unchanged or arguments.dry_run):
         index = records.put(msgspec.structs.replace(rotation.secret, current=number))
         detail = f"secret {name}: version {number}"
-        await ctx.commit(
-            context.Change(rotation.operations or (index,), ctx.state, caller=caller, detail=detail)
-        )
+        await ctx.commit(context.Change(rotation.operations or (index,), ctx.state, caller=caller, detail=detail))
     return secrets.Stored(name, number, unchanged)
 
 
@@ -151,9 +146,7 @@ async def _roles_using_secret(ctx: context.RequestContext, name: str) -> set[str
     return {role for reference, roles in live.items() if reference.name == name for role in roles}
 
 
-async def remove(
-    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Remove
-) -> secrets.Removed:
+async def remove(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Remove) -> secrets.Removed:
     """Delete a secret with all of its versions. Raises `NotFoundError` if the secret does not exist, and
     `RefusedError` if it is in use.
     """
@@ -175,23 +168,25 @@ async def remove(
         if receiver := (await revisions.receivers_by_secret(ctx)).get(name):
             raise errors.RefusedError(
                 f"the secret {name} is the URL of the receiver {receiver}",
-                hint="first remove the receiver from the section `notify` of the document, and wait until its alerts are resolved",
+                hint=(
+                    "first remove the receiver from the section `notify` of the document, and wait "
+                    "until its alerts are resolved"
+                ),
             )
         if (settings := await sso.load(ctx.store)) is not None and settings.secret_name == name:
             raise errors.RefusedError(
                 f"the secret {name} is the client secret of single sign-on",
-                hint="first name another secret with `tiercast sso configure --secret-name`, or run `tiercast sso disable`",
+                hint=(
+                    "first name another secret with `tiercast sso configure --secret-name`, or run "
+                    "`tiercast sso disable`"
+                ),
             )
         secret = await _require_secret(ctx, name)
-        await ctx.commit(
-            context.Change(records.delete(secret), ctx.state, caller=caller, detail=f"secret {name}")
-        )
+        await ctx.commit(context.Change(records.delete(secret), ctx.state, caller=caller, detail=f"secret {name}"))
     return secrets.Removed(name, len(secret.versions))
 
 
-async def reveal(
-    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Reveal
-) -> secrets.Value:
+async def reveal(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Reveal) -> secrets.Value:
     """Write the request to the audit log, and then return the secret's value. Raises `NotFoundError` if the
     requested version is not stored.
     """
@@ -201,11 +196,7 @@ async def reveal(
         ctx.require_writable()
         secret, active = await _require_secret(ctx, name), revisions.active_pins(ctx).get(name)
         number = arguments.version or (secret.current if active is None else active.version)
-        version = (
-            secret.version(number)
-            if arguments.version or active is None
-            else secret.version_by_pin(active.pin)
-        )
+        version = secret.version(number) if arguments.version or active is None else secret.version_by_pin(active.pin)
         payload = None if version is None else await records.read_decrypted_payload(ctx, version.pin)
         if payload is None:
             stored_versions = ", ".join(str(one.number) for one in secret.versions)
@@ -213,9 +204,7 @@ async def reveal(
                 f"the coordinator does not have version {number} of the secret {name}",
                 hint=f"choose one of the stored versions: {stored_versions}",
             )
-        await ctx.commit(
-            context.Change((), ctx.state, caller=caller, detail=f"secret {name}: version {number}")
-        )
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"secret {name}: version {number}"))
     return secrets.Value(name, number, secret_values.value_of(payload))
 
 

@@ -4,8 +4,8 @@ Invariants:
 
 - A server receives a version of a secret only if a revision specifies that version for one of the server's roles.
   That revision must already have been sent to the servers, and must be current or still run at the server's site.
-- Each delivery is recorded in the store before the secret is sent, so the list that `secrets_delivered_to` returns is always
-  complete.
+- Each delivery is recorded in the store before the secret is sent, so the list that `secrets_delivered_to` returns is
+  always complete.
 """
 
 import anyio
@@ -49,9 +49,7 @@ class _Deliveries:
         self._pending[key] = max(version, self._pending.get(key, 0))
         async with self._writing:
             if self._committed is None:
-                self._committed = {
-                    item.key: int(item.value) for item in (await ctx.store.scan(DELIVERED)).items
-                }
+                self._committed = {item.key: int(item.value) for item in (await ctx.store.scan(DELIVERED)).items}
             if self._committed.get(key, 0) >= version:
                 if self._pending.get(key, 0) <= self._committed[key]:
                     self._pending.pop(key, None)
@@ -66,9 +64,7 @@ class _Deliveries:
             self._committed |= batch
 
 
-async def deliver(
-    ctx: context.RequestContext, caller: context.Caller, body: bytes
-) -> secret_transfer.SecretChunk:
+async def deliver(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> secret_transfer.SecretChunk:
     """Respond to a server's request for the value of a secret. Raises `UnauthenticatedError` unless a current
     server has signed the request.
     """
@@ -133,9 +129,7 @@ async def _payload(ctx: context.RequestContext, deliveries: _Deliveries, pin: st
     return deliveries.payloads.get(pin)
 
 
-async def secrets_delivered_to(
-    ctx: context.RequestContext, server_id: names.ServerId
-) -> tuple[secrets.Known, ...]:
+async def secrets_delivered_to(ctx: context.RequestContext, server_id: names.ServerId) -> tuple[secrets.Known, ...]:
     """Return every secret that a server has ever received."""
     prefix = _prefix(server_id)
     items = (await ctx.store.scan(prefix)).items

@@ -28,11 +28,7 @@ class _ExpandedDocumentCache:
 
 def active_pins(ctx: context.RequestContext) -> dict[str, secret_references.Reference]:
     """Return the version of each secret that the active revision uses."""
-    return (
-        secret_references.newest_versions(ctx.state.expanded)
-        if secret_references.may_be_in(ctx.state.body)
-        else {}
-    )
+    return secret_references.newest_versions(ctx.state.expanded) if secret_references.may_be_in(ctx.state.body) else {}
 
 
 async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
@@ -51,9 +47,7 @@ async def distributed_documents(
     """
     state, documents = ctx.state, await _other_documents(ctx)
     target = state.content.target
-    digests = {
-        one.digest for one in (() if target is None else effective.other_revisions(target.content, site))
-    }
+    digests = {one.digest for one in (() if target is None else effective.other_revisions(target.content, site))}
     return (state.expanded, *(one for digest, one in documents.items() if digest in digests))
 
 
@@ -91,9 +85,7 @@ async def secrets_of_waiting_servers(ctx: context.RequestContext) -> list[tuple[
         for revision, servers in running.items():
             digest = records[revision].digest
             known[digest] = (
-                cache.by_digest[digest]
-                if digest in cache.by_digest
-                else await _secrets_by_server(ctx, revision)
+                cache.by_digest[digest] if digest in cache.by_digest else await _secrets_by_server(ctx, revision)
             )
             result += ((server, known[digest]) for server in servers)
         cache.by_digest = known
@@ -105,11 +97,7 @@ async def _secrets_by_server(ctx: context.RequestContext, revision: int) -> _ByS
     if body is None or not secret_references.may_be_in(body):
         return {}
     document = await anyio.to_thread.run_sync(expansion.expand, await ctx.decode_document(body))
-    return {
-        server: used
-        for server in document.by_server
-        if (used := secret_references.of_server(document, server))
-    }
+    return {server: used for server in document.by_server if (used := secret_references.of_server(document, server))}
 
 
 async def earlier_secrets_used_at_site(
@@ -124,7 +112,9 @@ async def earlier_secrets_used_at_site(
 async def versions_of_waiting_servers(
     ctx: context.RequestContext,
 ) -> dict[secret_references.Reference, set[names.ServerName]]:
-    """Return the secret versions that servers use while they wait for a change, each with the names of those servers."""
+    """Return the secret versions that servers use while they wait for a change, each with the names of
+    those servers.
+    """
     result: dict[secret_references.Reference, set[names.ServerName]] = {}
     for server, used in await secrets_of_waiting_servers(ctx):
         name = ctx.convergence.targets[server].name
@@ -135,9 +125,7 @@ async def versions_of_waiting_servers(
 
 async def pins_to_keep(ctx: context.RequestContext) -> set[str]:
     """Return the pins of the versions that must stay in the store, because a server runs them or may have to."""
-    return {
-        reference.pin for reference in (*await live_references(ctx), *await versions_of_waiting_servers(ctx))
-    }
+    return {reference.pin for reference in (*await live_references(ctx), *await versions_of_waiting_servers(ctx))}
 
 
 async def live_documents(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
@@ -154,8 +142,8 @@ async def live_documents(ctx: context.RequestContext) -> tuple[expansion.Expande
 
 
 async def live_references(ctx: context.RequestContext) -> dict[secret_references.Reference, set[str]]:
-    """Return the secret versions that the `live_documents` documents use, or that a site needs for an earlier revision in
-    the target, each with the names of the roles that use it.
+    """Return the secret versions that the `live_documents` documents use, or that a site needs for an earlier revision
+    in the target, each with the names of the roles that use it.
     """
     roles: dict[secret_references.Reference, set[str]] = {}
     for document in await live_documents(ctx):
@@ -171,13 +159,11 @@ async def live_references(ctx: context.RequestContext) -> dict[secret_references
 
 
 async def receivers_by_secret(ctx: context.RequestContext) -> dict[str, str]:
-    """Return the secrets that the `live_documents` documents use as URLs for notifications, each with one of its receivers.
-    A removed receiver counts until its alerts are resolved.
+    """Return the secrets that the `live_documents` documents use as URLs for notifications, each with one of its
+    receivers. A removed receiver counts until its alerts are resolved.
     """
     listed = [
-        item
-        for expanded in await live_documents(ctx)
-        for item in receivers.of_document(expanded.document).items()
+        item for expanded in await live_documents(ctx) for item in receivers.of_document(expanded.document).items()
     ]
     in_documents = {receiver.secret: name for name, receiver in listed if receiver.secret}
     return await alert_destinations.load_receivers_by_secret(ctx.store) | in_documents

@@ -24,9 +24,7 @@ class _EncryptionStatus:
     key_id = ""
 
 
-async def last_used_version_writes(
-    ctx: context.RequestContext, after: state.State
-) -> list[commands.Operation]:
+async def last_used_version_writes(ctx: context.RequestContext, after: state.State) -> list[commands.Operation]:
     """For each secret that the next revision stops using, return the writes that record which version was last in
     use.
     """

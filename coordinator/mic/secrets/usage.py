@@ -44,15 +44,11 @@ async def list_secrets(
         if version is None:
             rows.append(secrets.Listed(name, number, stored_versions, uses[name], lost=True))
         else:
-            rows.append(
-                secrets.Listed(name, number, stored_versions, uses[name], version.author, version.created)
-            )
+            rows.append(secrets.Listed(name, number, stored_versions, uses[name], version.author, version.created))
     return secrets.Listing(tuple(rows))
 
 
-async def status(
-    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
-) -> secrets.Status:
+async def status(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query) -> secrets.Status:
     """Return one row for each secret of each role, with the version that its server last reported."""
     observed, active = ctx.convergence, ctx.state.expanded
     facts = {target.name: observed.facts[server] for server, target in observed.targets.items()}
@@ -72,9 +68,7 @@ async def status(
             acks[placed.name], reported = own, reported | _pins((placed,))
         wanted, is_online = _pins(active.by_server.get(server, ())), bool(known and known.links)
         rows += _uses(server, acks, (wanted, reported), stored, is_online=is_online)
-    visible = (
-        row for row in rows if row.name.startswith(arguments.prefix) and access.may_see(caller, row.name)
-    )
+    visible = (row for row in rows if row.name.startswith(arguments.prefix) and access.may_see(caller, row.name))
     return secrets.Status(tuple(sorted(visible, key=lambda row: (row.name, row.server, row.role))))
 
 

@@ -45,9 +45,7 @@ async def version_for_value(
     oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
     dropped = [one for one in oldest if one != current and one.pin not in in_use]
     number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
-    kept = secret_index.Secret(
-        secret.name, number, tuple(one for one in secret.versions if one not in dropped)
-    )
+    kept = secret_index.Secret(secret.name, number, tuple(one for one in secret.versions if one not in dropped))
     return _add_version(ctx, author, kept, value, records.delete_versions(dropped))
 
 
@@ -85,9 +83,7 @@ def effective_version(
     return secret.version(secret.current) if active is None else secret.version_by_pin(active.pin)
 
 
-def index_entry(
-    ctx: context.RequestContext, author: str, number: int, payload: bytes
-) -> secret_index.Version:
+def index_entry(ctx: context.RequestContext, author: str, number: int, payload: bytes) -> secret_index.Version:
     """Return the index entry of a version."""
     value, pin = secret_values.value_of(payload), secret_values.pin_of(number, payload)
     fits_environment = b"\0" not in value and len(value) <= limits.SECRET_ENVIRONMENT_BYTES
@@ -115,6 +111,7 @@ def check_quota(stored: Mapping[str, secret_index.Secret], rotations: Collection
     total = sum(version.stored_bytes for secret in secrets.values() for version in secret.versions)
     if total > limits.SECRETS_TOTAL_BYTES:
         raise errors.NoSpaceError(
-            f"the total size of all stored secret versions is too large: {total:,} bytes (limit {limits.SECRETS_TOTAL_BYTES:,})",
+            f"the total size of all stored secret versions is too large: {total:,} bytes (limit "
+            f"{limits.SECRETS_TOTAL_BYTES:,})",
             hint=hint,
         )

@@ -23,15 +23,12 @@ def sign_all(
     ctx: context.RequestContext, admissions: tuple[objects.Admission, ...]
 ) -> tuple[mirror.SignedAdmission, ...]:
     return tuple(
-        mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission)
-        for admission in admissions
+        mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission) for admission in admissions
     )
 
 
 def put_operations(seats: tuple[mirror.SignedAdmission, ...]) -> tuple[commands.Put, ...]:
-    return tuple(
-        commands.put(keys.admission(admission.content.server_id), admission.raw) for admission in seats
-    )
+    return tuple(commands.put(keys.admission(admission.content.server_id), admission.raw) for admission in seats)
 
 
 def change(
@@ -45,6 +42,4 @@ def change(
     """
     signed_admissions = sign_all(ctx, admissions)
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_objects(signed_admissions))
-    return context.Change(
-        put_operations(signed_admissions), new_state, caller=caller, detail=detail, publish=True
-    )
+    return context.Change(put_operations(signed_admissions), new_state, caller=caller, detail=detail, publish=True)

@@ -28,9 +28,7 @@ async def encrypt_secrets_for_servers(
         admission = ctx.state.content.admissions[server_id].content
         documents = await revisions.distributed_documents(ctx, admission.site)
         earlier = await revisions.earlier_secrets_used_at_site(ctx, admission)
-        needed = sorted(
-            earlier.union(*(secret_references.of_server(document, name) for document in documents))
-        )
+        needed = sorted(earlier.union(*(secret_references.of_server(document, name) for document in documents)))
         public_pem = await _public_key(ctx, server_id) if needed else b""
         if needed and not public_pem:
             warnings.append(
@@ -40,16 +38,10 @@ async def encrypt_secrets_for_servers(
         for reference in needed if public_pem else ():
             payload = await delivery.payload_for_server(ctx, server_id, reference)
             if payload is None:
-                warnings.append(
-                    f"the value of the secret {reference.name} is lost; set it with `tiercast secret put`"
-                )
+                warnings.append(f"the value of the secret {reference.name} is lost; set it with `tiercast secret put`")
             for offset in range(0, len(payload or b""), secret_transfer.PIECE_BYTES):
-                wanted = secret_transfer.SecretQuery(
-                    server_id, public_pem, reference.name, reference.pin, offset
-                )
-                responses[wanted.key] = msgspec.json.encode(
-                    secret_transfer.encrypt_chunk(wanted, payload or b"")
-                )
+                wanted = secret_transfer.SecretQuery(server_id, public_pem, reference.name, reference.pin, offset)
+                responses[wanted.key] = msgspec.json.encode(secret_transfer.encrypt_chunk(wanted, payload or b""))
     return responses, warnings
 
 

@@ -30,9 +30,7 @@ from coordinator.trust import statements
 SIGNED_BYTES = limits.ASK_BYTES * 2 // 3  # the response has it in base64
 
 
-async def create(
-    ctx: context.RequestContext, caller: context.Caller, request: api.CreateBundle
-) -> api.BundleView:
+async def create(ctx: context.RequestContext, caller: context.Caller, request: api.CreateBundle) -> api.BundleView:
     """Create the signed bundle that a site needs to run the active revision. Raises `NotFoundError` for an
     unknown site, and `RefusedError` if the revision is unconfirmed or the bundle is too large.
     """
@@ -45,7 +43,8 @@ async def create(
     assert content.record is not None
     if content.target.content.unconfirmed is not None:
         raise errors.RefusedError(
-            "cannot create a bundle while the active revision is not confirmed, because the site would revert that revision",
+            "cannot create a bundle while the active revision is not confirmed, because the site would "
+            "revert that revision",
             hint="run `tiercast confirm` first",
         )
     earlier = effective.earlier_revisions(content.target.content, site)
@@ -85,9 +84,7 @@ async def create(
         restart_status.describe_for_site(ctx, members, is_delivered=True),
     )
     has_window = not members.keys().isdisjoint(restart_status.waiting_for_windows(ctx))
-    return api.BundleView(
-        site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window
-    )
+    return api.BundleView(site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window)
 
 
 async def _documents(
@@ -127,15 +124,11 @@ def _published_keys(ctx: context.RequestContext, site: names.SiteName) -> bytes:
     publisher = None if ctx.kv is None else ctx.kv.publisher
     update = b"" if publisher is None else publisher.whole_update(site)
     if update is None:
-        raise errors.NoCoordinatorError(
-            "the coordinator is still loading the published keys", hint="try again"
-        )
+        raise errors.NoCoordinatorError("the coordinator is still loading the published keys", hint="try again")
     return update
 
 
-def _enrolled_site_servers(
-    ctx: context.RequestContext, site: names.SiteName
-) -> dict[names.ServerId, names.ServerName]:
+def _enrolled_site_servers(ctx: context.RequestContext, site: names.SiteName) -> dict[names.ServerId, names.ServerName]:
     """Return the enrolled servers of a site."""
     admissions = (signed.content for signed in ctx.state.content.admissions.values())
     return {
@@ -147,9 +140,7 @@ def _enrolled_site_servers(
 
 def _check_site_exists(ctx: context.RequestContext, site: names.SiteName) -> None:
     if site not in ctx.state.document.sites:
-        hint = findings.suggest(
-            site[:64], ctx.state.document.sites, "run `tiercast sites` to see the existing sites"
-        )
+        hint = findings.suggest(site[:64], ctx.state.document.sites, "run `tiercast sites` to see the existing sites")
         raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
     raise errors.RefusedError(
         f"no server of the site {site} is enrolled",
@@ -185,9 +176,7 @@ async def record_acks(
         if row.ack is not None and row.server in members and (is_relay or row.server == author.server_id)
     }
     async with ctx.write_lock:
-        detail = (
-            f"receipt from {author.name} with {wording.count(len(acks), 'ack')} of the site {author.site}"
-        )
+        detail = f"receipt from {author.name} with {wording.count(len(acks), 'ack')} of the site {author.site}"
         key_write = commands.put(keys.public_key(author.server_id), statement.public_pem)
         await ctx.commit(context.Change((key_write,), ctx.state, caller=caller, detail=detail))
     servers = sorted(
@@ -195,23 +184,17 @@ async def record_acks(
         key=lambda one: one.server,
     )
     current = {one.server for one in servers if not one.outdated}
-    reports = {
-        members[one]: receipt.jobs[one] for one in acks if one in receipt.jobs and members[one] in current
-    }
+    reports = {members[one]: receipt.jobs[one] for one in acks if one in receipt.jobs and members[one] in current}
     ctx.notifier.notify()
     missing = tuple(sorted(members[one] for one in members.keys() - acks))
     return api.ReceiptView(author.site, tuple(servers), missing), reports
 
 
-def _verify_receipt(
-    ctx: context.RequestContext, receipt: bytes
-) -> tuple[statements.Statement, objects.Admission]:
+def _verify_receipt(ctx: context.RequestContext, receipt: bytes) -> tuple[statements.Statement, objects.Admission]:
     try:
         statement = statements.verify(ctx.deps.cluster, bundle_file.RECEIPT, receipt)
     except errors.SignatureError as error:
-        raise errors.RefusedError(
-            error.message, hint="import the bundle again to get a new receipt"
-        ) from error
+        raise errors.RefusedError(error.message, hint="import the bundle again to get a new receipt") from error
     content = ctx.state.content
     signed = content.admissions.get(statement.server_id)
     if (
@@ -230,9 +213,7 @@ def _record_server_ack(
 ) -> api.Acknowledged:
     convergence = ctx.convergence
     facts = convergence.facts.get(server)
-    outdated = facts is not None and (
-        bool(facts.links) or (facts.ack is not None and facts.ack.epoch > ack.epoch)
-    )
+    outdated = facts is not None and (bool(facts.links) or (facts.ack is not None and facts.ack.epoch > ack.epoch))
     if ack.code == messages.STALE:  # an offline site never hears from the coordinator
         ack = msgspec.structs.replace(ack, code="", detail="")
     if not outdated:

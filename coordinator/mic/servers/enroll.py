@@ -64,9 +64,7 @@ def verified_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePub
     """
     key = request.public_key()
     if not request.is_signature_valid:
-        raise errors.UsageError(
-            "the signature of the certificate request does not match the public key in the request"
-        )
+        raise errors.UsageError("the signature of the certificate request does not match the public key in the request")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise errors.UsageError("the key in the certificate request must be an ECDSA P-256 key")
     return key
@@ -87,9 +85,7 @@ def check_name(name: str) -> None:
         )
 
 
-def new_membership_record(
-    ctx: context.RequestContext, name: names.ServerName, key_digest: str
-) -> objects.Admission:
+def new_membership_record(ctx: context.RequestContext, name: names.ServerName, key_digest: str) -> objects.Admission:
     """Create the membership record of a new server. The server is assigned to a site if the active document lists
     it, and is unassigned (parked) otherwise. If `name` is empty, the server gets a placeholder name until an
     administrator names it.
@@ -137,9 +133,7 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
         ):
             return
         if name_owner is not None and name_owner.server_id != server:
-            if name_owner.server_id == ctx.deps.server_id or not membership.received_name_after(
-                shown, name_owner
-            ):
+            if name_owner.server_id == ctx.deps.server_id or not membership.received_name_after(shown, name_owner):
                 return
             detail = f"server {shown.name} ({name_owner.server_id}) had been replaced by {server}"
             await ctx.commit(revoke.change(ctx, name_owner.server_id, revoke.RECOVERY, detail))
@@ -150,9 +144,7 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
 def _build_response(ctx: context.RequestContext, name: names.ServerName, public: bytes) -> base.Enrolled:
     content, deps = ctx.state.content, ctx.deps
     member = membership.by_name(content)[name]
-    certificate = authority.issue_server_certificate(
-        deps.authority, member.server_id, public, ctx.clock.wall()
-    )
+    certificate = authority.issue_server_certificate(deps.authority, member.server_id, public, ctx.clock.wall())
     return base.Enrolled(
         server_id=member.server_id,
         certificate_pem=certificate.decode(),
@@ -161,7 +153,6 @@ def _build_response(ctx: context.RequestContext, name: names.ServerName, public:
         admission=content.admissions[member.server_id].raw,
         cluster=deps.cluster,
         parents=tuple(
-            (parent_address.server, parent_address.address, parent_address.port)
-            for parent_address in member.parents
+            (parent_address.server, parent_address.address, parent_address.port) for parent_address in member.parents
         ),
     )

@@ -59,11 +59,7 @@ def _still_running_warning(ctx: context.RequestContext, admission: objects.Admis
         return _unconfirmed_stop_warning(ctx, name)
     running = f"{name} {'still runs' if facts.links else 'may still run'} its programs"
     restart = pending.restart_of(ctx, admission.server_id)
-    if (
-        restart is None
-        or not restart.conditions.period
-        or not view.is_waiting_for_window(admission.server_id)
-    ):
+    if restart is None or not restart.conditions.period or not view.is_waiting_for_window(admission.server_id):
         return f"{running}, and no change can stop them any longer"
     window = maintenance_windows.Window.parse(restart.conditions.period)
     return f"{running}, and waits for the maintenance window {window} to start revision {restart.revision}"
@@ -104,9 +100,7 @@ def _check_not_coordinator(ctx: context.RequestContext, admission: objects.Admis
         )
 
 
-async def leave(
-    ctx: context.RequestContext, caller: context.Caller, body: bytes
-) -> join_messages.LeaveResponse:
+async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.LeaveResponse:
     """Remove a server at its own request, and close its connection after the response. Raises
     `UnauthenticatedError` if the signature is wrong, or `RefusedError` for the coordinator's own server.
     """
@@ -141,6 +135,4 @@ def _is_signed_by(
     ctx: context.RequestContext, request: join_messages.LeaveRequest, admission: objects.Admission
 ) -> bool:
     pinned = bool(admission.key_digest) and admission.accepts_key(join_lines.key_digest(request.public))
-    return pinned and join_lines.is_valid_leave(
-        request.public, request.signature, ctx.deps.cluster, request.server_id
-    )
+    return pinned and join_lines.is_valid_leave(request.public, request.signature, ctx.deps.cluster, request.server_id)

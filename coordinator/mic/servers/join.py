@@ -101,14 +101,10 @@ async def list_tokens(
 def _view(ctx: context.RequestContext, join: join_tokens.JoinToken, wall: float) -> servers.LineView:
     admission = ctx.state.content.admissions.get(join.server_id)
     name = join.server if admission is None else admission.content.name
-    return servers.LineView(
-        join.id, join.state(wall), name, join.server_id, join.author, join.made, join.expires
-    )
+    return servers.LineView(join.id, join.state(wall), name, join.server_id, join.author, join.made, join.expires)
 
 
-async def revoke(
-    ctx: context.RequestContext, caller: context.Caller, request: servers.RevokeLine
-) -> servers.LineView:
+async def revoke(ctx: context.RequestContext, caller: context.Caller, request: servers.RevokeLine) -> servers.LineView:
     """Revoke a join token. Revoking it again has no effect. Raises `NotFoundError` if the token does not exist, and
     `ConflictError` if it was already used.
     """
@@ -135,9 +131,7 @@ async def revoke(
 # --- a machine joins ------------------------------------------------------------------------------------------------
 
 
-async def join(
-    ctx: context.RequestContext, caller: context.Caller, body: bytes
-) -> join_messages.AuthenticatedGrant:
+async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.AuthenticatedGrant:
     """Issue a certificate and a membership record to a machine that presents a join token.
 
     Raises `UnauthenticatedError` if the machine does not prove that it knows the token's secret, `ClockSkewError`
@@ -152,21 +146,19 @@ async def join(
     if line.id != request.line or not join_lines.proofs_equal(proof, request.proof):
         raise errors.UnauthenticatedError(
             "the secret in this join token is wrong",
-            hint="copy the whole token again; if the CA has been rotated since the token was created, create a new token",
+            hint=(
+                "copy the whole token again; if the CA has been rotated since the token was created, create a new token"
+            ),
         )
     _check_clock(request.wall, ctx.clock.wall())
     async with ctx.write_lock:
         ctx.require_writable()
         token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
         server_id = (
-            token.server_id
-            if token.key_digest
-            else await _commit_first_token_use(ctx, caller, token, key_digest)
+            token.server_id if token.key_digest else await _commit_first_token_use(ctx, caller, token, key_digest)
         )
         grant = _build_join_grant(ctx, server_id, public)
-    return join_messages.AuthenticatedGrant(
-        grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant)
-    )
+    return join_messages.AuthenticatedGrant(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
 
 
 def _parse_signing_request(csr: bytes) -> tuple[bytes, bytes]:
@@ -186,7 +178,8 @@ def _check_clock(machine_time: float, coordinator_time: float) -> None:
     """
     if machine_time and not abs(machine_time - coordinator_time) <= SKEW_S:
         raise errors.ClockSkewError(
-            f"the clocks differ too much: the new machine shows {_format_time(machine_time)}, and the coordinator shows {_format_time(coordinator_time)}",
+            f"the clocks differ too much: the new machine shows {_format_time(machine_time)}, and the coordinator "
+            f"shows {_format_time(coordinator_time)}",
             hint="set the new machine's clock and run the command again, or use --any-clock",
         )
 
@@ -210,8 +203,12 @@ def _check_usable(token: join_tokens.JoinToken | None, key_digest: str, wall: fl
     match token.state(wall):
         case "used":
             raise errors.NotAllowedError(
-                f"this join token was used by another machine {durations.format_duration(max(0.0, wall - token.used))} ago (server {token.server_id})",
-                hint=f"{create_hint}; if you do not recognise that server, remove it with `tiercast server expel {token.server_id}`",
+                "this join token was used by another machine "
+                f"{durations.format_duration(max(0.0, wall - token.used))} ago (server {token.server_id})",
+                hint=(
+                    f"{create_hint}; if you do not recognise that server, remove it with `tiercast server expel "
+                    f"{token.server_id}`"
+                ),
             )
         case "revoked":
             raise errors.NotAllowedError("this join token was revoked", hint=create_hint)
@@ -232,9 +229,7 @@ async def _commit_first_token_use(
     """
     _check_name_is_free(ctx, token.server)
     new = enroll.new_membership_record(ctx, token.server, key_digest)
-    used = msgspec.structs.replace(
-        token, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall()
-    )
+    used = msgspec.structs.replace(token, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall())
     detail = f"server {new.name} joined with token {token.id}, created by {token.author}"
     change = admissions.change(ctx, (new,), caller, detail)
     all_operations = (*change.operations, join_tokens.put(used))
@@ -282,7 +277,8 @@ async def name_unnamed_server(
             return _membership_view(admission)
         if not membership.is_unnamed(admission.name):
             raise errors.ConflictError(
-                f"cannot give server {admission.server_id} the name {name}, because it is already named {admission.name}"
+                f"cannot give server {admission.server_id} the name {name}, because it is already named "
+                f"{admission.name}"
             )
         _check_name_is_free(ctx, name)
         place = topology.placement_of(ctx.state.document, name)
@@ -307,9 +303,7 @@ def _find_server_by_id_prefix(ctx: context.RequestContext, wanted: str) -> objec
     if not matches and len(wanted) >= ID_SHORT:
         matches = [admission for admission in live if admission.server_id.startswith(wanted)]
     if len(matches) > 1:
-        raise errors.ConflictError(
-            f"the id prefix {wanted[:64]} matches several servers", hint="use a longer prefix"
-        )
+        raise errors.ConflictError(f"the id prefix {wanted[:64]} matches several servers", hint="use a longer prefix")
     if not matches:
         raise errors.NotFoundError(
             f"no server has the id {wanted[:64]!r}",

@@ -37,9 +37,7 @@ async def renew(
         return _issue_certificate(ctx, wanted)
 
 
-def _authenticate(
-    ctx: context.RequestContext, wanted: certificate_renewal.VerifiedRequest
-) -> objects.Admission:
+def _authenticate(ctx: context.RequestContext, wanted: certificate_renewal.VerifiedRequest) -> objects.Admission:
     content = ctx.state.content
     admission = content.admissions.get(wanted.server_id)
     if (
@@ -52,9 +50,7 @@ def _authenticate(
     return admission.content
 
 
-def _updated_admission(
-    admission: objects.Admission, wanted: certificate_renewal.VerifiedRequest
-) -> objects.Admission:
+def _updated_admission(admission: objects.Admission, wanted: certificate_renewal.VerifiedRequest) -> objects.Admission:
     """Return a server's membership record, updated with the key from its certificate renewal request. Raises
     `UnauthenticatedError` if the request was signed by a key that has already been replaced.
     """
@@ -65,7 +61,8 @@ def _updated_admission(
         return msgspec.structs.replace(admission, former="") if done else admission
     if wanted.signer != admission.key_digest:
         raise errors.UnauthenticatedError(
-            "the server signed its request for a new key with an old key; the request must be signed with the current key"
+            "the server signed its request for a new key with an old key; the request must be signed "
+            "with the current key"
         )
     return msgspec.structs.replace(admission, key_digest=wanted.digest, former=admission.key_digest)
 

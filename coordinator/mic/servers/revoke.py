@@ -21,9 +21,7 @@ RECOVERY = context.Caller("store recover", "", base.Verb.EXPEL, "")
 """The author, in the audit log, of a revocation that a restored store had lost."""
 
 
-async def revoke(
-    ctx: context.RequestContext, caller: context.Caller, server: names.ServerId, detail: str = ""
-) -> None:
+async def revoke(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId, detail: str = "") -> None:
     """Revoke a server's identity, and publish the revocation to all servers. Revoking a server again has no effect.
     Raises the error of the store if the commit fails.
     """
@@ -63,9 +61,7 @@ def _last_application_versions(
     """Return the applications for which a server has last reported another revision than its oldest."""
     if oldest is None or server not in ctx.convergence.facts:
         return {}
-    revisions = {
-        name: pending.running_revision(ctx, server, name) for name in tracks.application_names(ctx.state)
-    }
+    revisions = {name: pending.running_revision(ctx, server, name) for name in tracks.application_names(ctx.state)}
     return {
         name: names.Version(oldest.generation, revision)
         for name, revision in revisions.items()

@@ -63,9 +63,7 @@ Publics = Mapping[names.ServerId, bytes]
 """The public key (PEM) of each coordinator server. New CA and signing keys are encrypted with these keys."""
 
 
-async def fetch_public_keys(
-    ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes
-) -> Publics:
+async def fetch_public_keys(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
     """Request the public keys of all coordinator servers, and verify each key against the server's membership
     record. `own_pem` is this server's public key.
 
@@ -86,7 +84,8 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
     status = await ctx.servers.try_call(operations.STATUS, server, None)
     if isinstance(status, server_requests.Failure):
         raise errors.UnreachableError(
-            f"cannot encrypt the new keys for the coordinator server {name}: the request for its public key failed ({status.code})",
+            f"cannot encrypt the new keys for the coordinator server {name}: the request for its public key failed "
+            f"({status.code})",
             hint="bring the server back online, or remove it from the store's members first",
         )
     try:
@@ -132,7 +131,10 @@ async def rotate_signing_key(ctx: context.RequestContext, publics: Publics, call
     await sign_with_current_key(ctx)
 
 
-_EXPEL = "wait until all servers have adopted the previous rotation, or expel the servers that are lost; run `tiercast server rotation` to see which servers are behind"
+_EXPEL = (
+    "wait until all servers have adopted the previous rotation, or expel the servers that are lost; run `tiercast "
+    "server rotation` to see which servers are behind"
+)
 
 
 def _too_many_keys_message(what: str, count: int) -> str:
@@ -149,9 +151,7 @@ async def _commit_new_trust_bundle(
 ) -> None:  # signed by the old key: servers that trust only that one must be able to verify this object
     signed = revoke.sign_trust_bundle(ctx, body)
     key_writes = tuple(
-        commands.put(
-            state_keys.encrypted_ca_keys_key(server), sealing.encrypt(public, after.encode(), server)
-        )
+        commands.put(state_keys.encrypted_ca_keys_key(server), sealing.encrypt(public, after.encode(), server))
         for server, public in publics.items()
     )
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
@@ -163,7 +163,7 @@ async def _commit_new_trust_bundle(
     _LOG.info("authority rotated", number=after.number, what=detail)
 
 
-# --- everything under the newest key ------------------------------------------------------------------------------------
+# --- everything under the newest key ----------------------------------------------------------------------------------
 
 
 async def sign_with_current_key(ctx: context.RequestContext) -> None:
@@ -175,9 +175,7 @@ async def sign_with_current_key(ctx: context.RequestContext) -> None:
         async with ctx.write_lock:
             ctx.require_writable()
             content = ctx.state.content
-            stale = [a.content for a in content.admissions.values() if _has_old_signature(ctx, a.raw)][
-                :AT_ONCE
-            ]
+            stale = [a.content for a in content.admissions.values() if _has_old_signature(ctx, a.raw)][:AT_ONCE]
             signed: list[mirror.AnySigned] = [
                 mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission)
                 for admission in membership.assign_serials(content, tuple(stale))
@@ -210,9 +208,7 @@ async def _sign_records_again(ctx: context.RequestContext) -> None:
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
         stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _has_old_signature(ctx, raw)]
         puts = tuple(
-            commands.put(
-                state_keys.revision_record_key(record.revision), ctx.sign(objects.Kind.RECORD, record)
-            )
+            commands.put(state_keys.revision_record_key(record.revision), ctx.sign(objects.Kind.RECORD, record))
             for record in stale
             if record is not None
         )
@@ -228,7 +224,7 @@ def _has_old_signature(ctx: context.RequestContext, raw: bytes) -> bool:
     return signing.decode_envelope(raw).key != ctx.signer.key_id
 
 
-# --- retiring -----------------------------------------------------------------------------------------------------------
+# --- retiring ---------------------------------------------------------------------------------------------------------
 
 
 def progress(ctx: context.RequestContext) -> RotationProgress:
@@ -315,9 +311,7 @@ async def restore_retirements(ctx: context.RequestContext, raw: bytes) -> None:
         return
     await sign_with_current_key(ctx)
     async with ctx.write_lock:
-        signed = revoke.sign_trust_bundle(
-            ctx, signing.with_retirements(ctx.state.content.trust.content, known)
-        )
+        signed = revoke.sign_trust_bundle(ctx, signing.with_retirements(ctx.state.content.trust.content, known))
         new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed))
         await ctx.commit(context.Change(revoke.put_operations([signed]), new_state, publish=True))
     _LOG.info("old keys retired again after a recovery")

@@ -81,9 +81,5 @@ def addresses(document: model.Document, server: str) -> tuple[str, ...]:
 
 def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
     """Return the server's public DNS name, if it has one."""
-    public = (
-        None
-        if document is None
-        else public_addresses.of_server(document.servers.get(names.ServerName(server)))
-    )
+    public = None if document is None else public_addresses.of_server(document.servers.get(names.ServerName(server)))
     return () if public is None or endpoints.is_address(public.host) else (public.host.removesuffix("."),)

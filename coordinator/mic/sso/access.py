@@ -37,13 +37,11 @@ class _ProviderCallCounter:
 async def connect_to_provider(
     ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
 ) -> AsyncIterator["provider_client.Provider"]:
-    """Connect to the identity provider for the duration of one request. Raises `TooManyAttemptsError` if there are too many
-    calls to the provider, or any error of `connect_to_provider.discover`.
+    """Connect to the identity provider for the duration of one request. Raises `TooManyAttemptsError` if there are too
+    many calls to the provider, or any error of `connect_to_provider.discover`.
     """
     calls = ctx.component(_ProviderCallCounter)
-    if not calls.by_source.try_acquire(
-        login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()
-    ):
+    if not calls.by_source.try_acquire(login_limits.source_key_of(caller.source), _PACE, ctx.clock.monotonic()):
         raise password_workers.TooManyAttemptsError(
             f"too many single sign-on requests from {caller.source or 'this address'}",
             hint="try again in a minute",
@@ -79,9 +77,7 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
     payload = None
     if secret is not None:
         version = (
-            secret.version_by_pin(pinned[secret.name].pin)
-            if secret.name in pinned
-            else secret.version(secret.current)
+            secret.version_by_pin(pinned[secret.name].pin) if secret.name in pinned else secret.version(secret.current)
         )
         payload = None if version is None else await records.read_decrypted_payload(ctx, version.pin)
     if payload is None:

@@ -13,7 +13,7 @@ from joserfc import jwk, jws, jwt
 from coordinator import errors
 from coordinator.domains import sso
 
-ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519", "EdDSA")  # fmt: skip
+ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519", "EdDSA")
 """The accepted signature algorithms. Unsigned tokens and tokens signed with a shared secret are rejected."""
 CLOCK_SKEW_S = 60
 HEADER_BYTES = 16 * 1024  # a header may contain a certificate chain; joserfc's default is 512 bytes
@@ -76,9 +76,7 @@ def _signed_claims(text: str, keys: jwk.KeySet) -> dict[str, Any]:
     try:
         return jwt.decode(text, keys, registry=registry).claims
     except (jose_errors.BadSignatureError, jose_errors.InvalidKeyIdError):
-        raise _rejection_error(
-            "is not signed with a key that the provider publishes", "log in again"
-        ) from None
+        raise _rejection_error("is not signed with a key that the provider publishes", "log in again") from None
     except _MALFORMED:
         raise _rejection_error(
             "is malformed, encrypted or not signed with a public-key algorithm",

@@ -24,9 +24,7 @@ _ERROR_CODE = re.compile(r"[a-z_]{1,40}", re.ASCII)
 _SUBJECT_CHARACTERS = 100
 
 
-async def get_login_offer(
-    ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
-) -> api.Offer:
+async def get_login_offer(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> api.Offer:
     """Tell the login page whether to offer single sign-on. The provider is not contacted."""
     current = await sso.load(ctx.store)
     return api.Offer(enabled=False) if current is None else api.Offer(True, current.display_name)
@@ -63,8 +61,8 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
     """Finish a single sign-on login, and issue a session token.
 
     Raises `UnauthenticatedError` if the login is invalid or has expired, `NotAllowedError` if none of the user's
-    groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of `access.connect_to_provider` and
-    of the commit are passed on.
+    groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of
+    `access.connect_to_provider` and of the commit are passed on.
     """
     ctx.require_writable()  # before the code is used up, so that the client can retry with the next coordinator
     ttl_s = tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
@@ -82,14 +80,10 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
     async with access.connect_to_provider(ctx, caller, current) as provider:
         identity = await provider.identify(pending, code, secret, ctx.clock.wall())
     async with ctx.write_lock:
-        return await _issue_session(
-            ctx, caller, await _require_unchanged_settings(ctx, pending), identity, ttl_s
-        )
+        return await _issue_session(ctx, caller, await _require_unchanged_settings(ctx, pending), identity, ttl_s)
 
 
-async def _require_unchanged_settings(
-    ctx: context.RequestContext, pending: tickets.PendingLogin
-) -> sso.Settings:
+async def _require_unchanged_settings(ctx: context.RequestContext, pending: tickets.PendingLogin) -> sso.Settings:
     current = await settings.require_settings(ctx)
     if current.identity_settings != pending.identity_source:
         raise errors.UnauthenticatedError(
@@ -115,8 +109,7 @@ def _extract_authorization_code(query: str, pending: tickets.PendingLogin, issue
     if "error" in values or "code" not in values:
         error = values.get("error", "")
         raise errors.UnauthenticatedError(
-            "the identity provider denied the login"
-            + (f" ({error})" if _ERROR_CODE.fullmatch(error) else ""),
+            "the identity provider denied the login" + (f" ({error})" if _ERROR_CODE.fullmatch(error) else ""),
             hint="log in again, or ask an administrator to check the provider's log",
         )
     return values["code"]
@@ -152,7 +145,8 @@ def _no_role_error(identity: identities.Identity, current: sso.Settings) -> auth
     if not identity.groups:
         return authentication.DeniedError(
             identity.name,
-            f"{identity.name} has no role, because the identity provider sent no groups in the claim {current.groups_claim}",
+            f"{identity.name} has no role, because the identity provider sent no groups in the claim "
+            f"{current.groups_claim}",
             "ask an administrator to add you to a group, or to make the provider send that claim",
         )
     groups = wording.listing(repr(group[:80]) for group in identity.groups)

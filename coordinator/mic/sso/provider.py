@@ -1,8 +1,9 @@
 """Talks to the identity provider: discovery, the exchange of an authorization code, keys and user information.
 
 Nothing that the provider sends is cached, so a rotated key is used and a withdrawn key is rejected from the next
-login on. Errors never quote the provider's free text, which could repeat the client secret. Only `access.connect_to_provider`
-imports this module, so a coordinator that does not use single sign-on never loads its libraries.
+login on. Errors never quote the provider's free text, which could repeat the client secret. Only
+`access.connect_to_provider` imports this module, so a coordinator that does not use single sign-on never loads its
+libraries.
 """
 
 import base64
@@ -72,9 +73,7 @@ class Provider:
         """Raise `ProtocolError` or `UnreachableError` unless the provider publishes a usable signing key."""
         id_tokens.signing_keys(await self._published_keys())
 
-    async def identify(
-        self, pending: tickets.PendingLogin, code: str, secret: str, wall: float
-    ) -> identities.Identity:
+    async def identify(self, pending: tickets.PendingLogin, code: str, secret: str, wall: float) -> identities.Identity:
         """Exchange an authorization code for an ID token, and return the user whom the token identifies. Raises
         `UnauthenticatedError` if the code or the token is rejected, `ProtocolError` if the provider's response is
         invalid, and `UnreachableError` if the provider does not respond.
@@ -118,9 +117,7 @@ class Provider:
         endpoint = self._metadata.userinfo_endpoint
         if not (endpoint and access_token and access_token.isascii() and access_token.isprintable()):
             return {}
-        response = await transport.request(
-            endpoint, self._settings, {"Authorization": f"Bearer {access_token}"}
-        )
+        response = await transport.request(endpoint, self._settings, {"Authorization": f"Bearer {access_token}"})
         if response.status in {401, 403}:  # the requested scopes do not cover the endpoint
             return {}
         claims = _decode(response, dict[str, Any], "user information")
@@ -145,7 +142,8 @@ async def discover(settings: sso.Settings) -> Provider:
 def _check_metadata(metadata: _Metadata, issuer: str) -> None:
     if metadata.issuer != issuer:
         raise errors.ProtocolError(
-            f"the identity provider reports the issuer {metadata.issuer[:200]!r}, but the configured issuer is {issuer!r}",
+            f"the identity provider reports the issuer {metadata.issuer[:200]!r}, but the configured "
+            f"issuer is {issuer!r}",
             hint="set the issuer exactly as the provider writes it, including a trailing slash",
         )
     required = (metadata.authorization_endpoint, metadata.token_endpoint, metadata.jwks_uri)

@@ -38,9 +38,7 @@ async def require_settings(ctx: context.RequestContext) -> sso.Settings:
     return current
 
 
-async def show(
-    ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
-) -> api.SettingsView:
+async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> api.SettingsView:
     """Return the single sign-on settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
     current, wall = await require_settings(ctx), ctx.clock.wall()
     groups = tuple(
@@ -51,9 +49,7 @@ async def show(
     return api.SettingsView(**{**msgspec.structs.asdict(current), "groups": groups, "sessions": sessions})
 
 
-async def configure(
-    ctx: context.RequestContext, caller: context.Caller, request: api.Configure
-) -> people.Done:
+async def configure(ctx: context.RequestContext, caller: context.Caller, request: api.Configure) -> people.Done:
     """Check new single sign-on settings by contacting the identity provider, and store the settings.
 
     Raises `UsageError` for an invalid setting, `NotAllowedError` if the caller may not change the settings,
@@ -79,9 +75,7 @@ async def configure(
         detail += f" and the secret {after.secret_name}"
     async with ctx.write_lock:
         if await sso.load(ctx.store) != before:
-            raise errors.ConflictError(
-                "another request changed the settings of single sign-on", hint="try again"
-            )
+            raise errors.ConflictError("another request changed the settings of single sign-on", hint="try again")
         if after == before:
             return people.Done(detail, unchanged=True)
         same_users = before is None or before.identity_settings == after.identity_settings
@@ -118,7 +112,8 @@ def _validate(new: sso.Settings) -> sso.Settings:
 def _check_text(label: str, text: str) -> None:
     if not text or len(text) > TEXT_CHARACTERS or not text.isprintable() or text != text.strip():
         raise errors.UsageError(
-            f"{label} is invalid: it must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
+            f"{label} is invalid: it must be a single line of 1 to {TEXT_CHARACTERS} characters, "
+            "without surrounding spaces"
         )
 
 
@@ -137,9 +132,7 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
         )
 
 
-async def map_group(
-    ctx: context.RequestContext, caller: context.Caller, request: api.MapGroup
-) -> people.Done:
+async def map_group(ctx: context.RequestContext, caller: context.Caller, request: api.MapGroup) -> people.Done:
     """Map a group of the identity provider to a Tiercast role.
 
     Raises `UsageError` for an invalid mapping, `NotAllowedError` unless the caller's token may manage
@@ -158,9 +151,7 @@ async def map_group(
             "administrators cannot be limited to sites",
             hint="use the role operator, or omit --site and --label",
         )
-    detail = (
-        f"members of {request.group} have the role {grant.rank.label}{site_limits.format_suffix(grant.sites)}"
-    )
+    detail = f"members of {request.group} have the role {grant.rank.label}{site_limits.format_suffix(grant.sites)}"
     if grant.scopes:
         detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
     async with ctx.write_lock:
@@ -174,14 +165,10 @@ async def map_group(
                 f"too many mapped groups: {len(groups):,} (limit {limits.SSO_GROUPS:,})",
                 hint="remove a mapping with `tiercast sso unmap GROUP`",
             )
-        return await _store_group_mappings(
-            ctx, caller, msgspec.structs.replace(current, groups=groups), detail
-        )
+        return await _store_group_mappings(ctx, caller, msgspec.structs.replace(current, groups=groups), detail)
 
 
-async def unmap_group(
-    ctx: context.RequestContext, caller: context.Caller, request: api.UnmapGroup
-) -> people.Done:
+async def unmap_group(ctx: context.RequestContext, caller: context.Caller, request: api.UnmapGroup) -> people.Done:
     """Remove the mapping of an identity provider's group to a role. Raises `NotAllowedError` unless the caller's
     token may manage administrators, and `NotFoundError` if the group is not mapped.
     """
@@ -190,9 +177,7 @@ async def unmap_group(
         ctx.require_writable()
         current, unknown = await require_settings(ctx), request.group[:80]
         if request.group not in current.groups:
-            hint = findings.suggest(
-                unknown, current.groups, "run `tiercast sso show` to see the mapped groups"
-            )
+            hint = findings.suggest(unknown, current.groups, "run `tiercast sso show` to see the mapped groups")
             raise errors.NotFoundError(f"the group {unknown!r} is not mapped", hint=hint)
         groups = {group: grant for group, grant in current.groups.items() if group != request.group}
         after = msgspec.structs.replace(current, groups=groups)

@@ -1,7 +1,7 @@
 """Validates the addresses of the identity provider, of its proxy and of the web UI.
 
-The provider and the web UI must use HTTPS. Plain HTTP is accepted only on the loopback interface, where traffic stays on the
-machine.
+The provider and the web UI must use HTTPS. Plain HTTP is accepted only on the loopback interface, where traffic stays
+on the machine.
 """
 
 import ipaddress

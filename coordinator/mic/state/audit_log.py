@@ -37,9 +37,7 @@ def kind_of(entry: records.AuditEntry) -> Kind:
     return Kind.COMMAND if entry.verb.startswith("exec.") or entry.verb in _COMMANDS else Kind.CHANGE
 
 
-def operations(
-    number: int, entry: records.AuditEntry, displaced: Sequence[int]
-) -> tuple[commands.Operation, ...]:
+def operations(number: int, entry: records.AuditEntry, displaced: Sequence[int]) -> tuple[commands.Operation, ...]:
     """Return the writes that store an entry and delete the entries that it displaces."""
     return (
         commands.put(keys.audit(number), records.encode(entry)),
@@ -68,9 +66,7 @@ class Index:
                 if not items:
                     self._next = max(self._next, audit_next)
 
-    async def displaced_by(
-        self, store: port.Store, number: int, entry: records.AuditEntry
-    ) -> tuple[int, ...]:
+    async def displaced_by(self, store: port.Store, number: int, entry: records.AuditEntry) -> tuple[int, ...]:
         """Return the numbers of the entries to delete when this entry is written."""
         if number < limits.AUDIT_ENTRIES:
             return ()

@@ -95,8 +95,7 @@ def coordinator_addresses(
     """Return the addresses of the document's coordinators, for the membership record of a server at `site`."""
     result = topology.coordinators_for_site(expanded, site)
     return tuple(
-        objects.ParentAddress(parent.server, parent.address, parent.port or limits.PORT_MIC)
-        for parent in result
+        objects.ParentAddress(parent.server, parent.address, parent.port or limits.PORT_MIC) for parent in result
     )
 
 

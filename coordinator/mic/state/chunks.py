@@ -34,9 +34,7 @@ def join(items: Iterable[port.KeyValue]) -> bytes | None:
     try:
         data = zstd.ZstdDecompressor().decompress(packed, max_length=limits.HTTP_BODY_BYTES + 1)
     except zstd.ZstdError as error:
-        raise errors.DamagedError(
-            f"a value in the store cannot be decompressed ({redaction.reason(error)})"
-        ) from error
+        raise errors.DamagedError(f"a value in the store cannot be decompressed ({redaction.reason(error)})") from error
     if len(data) > limits.HTTP_BODY_BYTES:
         raise errors.DamagedError(
             f"a value in the store is too large after decompression (limit {limits.HTTP_BODY_BYTES} bytes)"

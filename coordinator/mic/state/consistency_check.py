@@ -67,9 +67,7 @@ def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> CheckRe
     signed = _check_signatures(by_key, cluster, problems) if by_key else ()
     digests = _check_documents(items, problems)
     records = (record.content for record in signed if isinstance(record, mirror.SignedRecord))
-    problems += [
-        f"revision {record.revision} has no document" for record in records if record.digest not in digests
-    ]
+    problems += [f"revision {record.revision} has no document" for record in records if record.digest not in digests]
     version = _check_target(signed, problems) if by_key else names.NO_VERSION
     for start in _TEXTS:
         for prefix, group in _keys_by_parent_path(items, start):
@@ -96,9 +94,7 @@ def _check_signatures(
         for key, item in by_key.items()
         if key == state_keys.TARGET or key.startswith((state_keys.RECORDS, state_keys.ADMISSIONS))
     ]
-    verified = [
-        _call_or_report(item.key, problems, functools.partial(_verify, item, keyring)) for item in wanted
-    ]
+    verified = [_call_or_report(item.key, problems, functools.partial(_verify, item, keyring)) for item in wanted]
     return tuple(item for item in verified if item is not None)
 
 
@@ -140,9 +136,7 @@ def _check_target(signed: Iterable[mirror.AnySigned], problems: list[str]) -> na
             f"the target record makes revision {target.version.revision} active, but that revision has no record"
         )
     elif record.digest != target.active.digest:
-        problems.append(
-            f"the target record and the record of revision {record.revision} refer to different documents"
-        )
+        problems.append(f"the target record and the record of revision {record.revision} refer to different documents")
     prepared = target.prepared
     prepared_record = None if prepared is None else records.get(prepared.revision)
     if prepared is not None and (prepared_record is None or prepared_record.digest != prepared.digest):
@@ -166,9 +160,7 @@ def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> fro
         if body is None:
             continue
         if hashlib.sha256(body).hexdigest() != digest:
-            problems.append(
-                f"{prefix.decode(errors='replace')}: the document does not match the digest in its key"
-            )
+            problems.append(f"{prefix.decode(errors='replace')}: the document does not match the digest in its key")
         else:
             good.append(digest)
     return frozenset(good)

@@ -143,9 +143,7 @@ def _events_between_snapshots(
         )  # fmt: skip
 
 
-def _server_events(
-    before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]
-) -> Iterator[views.Event]:
+def _server_events(before: Snapshot, now: Snapshot, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:
     moved = [
         server
         for server in now.servers.keys() | before.servers.keys()
@@ -167,15 +165,11 @@ def _server_events(
         )  # fmt: skip
 
 
-def _site_summary_events(
-    before: Snapshot, now: Snapshot, moved: list[names.ServerId]
-) -> Iterator[views.Event]:
+def _site_summary_events(before: Snapshot, now: Snapshot, moved: list[names.ServerId]) -> Iterator[views.Event]:
     """Yield one event for each affected site, with the number of its servers in each state. These events replace
     the per-server events if too many servers have changed.
     """
-    concerned = {
-        item.site for snapshot in (before, now) for server in moved if (item := snapshot.servers.get(server))
-    }
+    concerned = {item.site for snapshot in (before, now) for server in moved if (item := snapshot.servers.get(server))}
     counts: dict[names.SiteName, Counter[str]] = {site: Counter() for site in concerned}
     for item in now.servers.values():
         if item.site in counts:

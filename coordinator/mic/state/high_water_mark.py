@@ -122,8 +122,11 @@ class HighWater:
                 self._disk.stage(NAME, msgspec.json.encode(mark))
             except OSError as problem:
                 raise errors.NoSpaceError(
-                    f"nothing can be changed, because the coordinator cannot write to its disk: {redaction.reason(problem)}",
-                    hint="free some space on the server of the active coordinator; programs keep running in the meantime",
+                    "nothing can be changed, because the coordinator cannot write to its disk: "
+                    f"{redaction.reason(problem)}",
+                    hint=(
+                        "free some space on the server of the active coordinator; programs keep running in the meantime"
+                    ),
                 ) from problem
             self._staged = mark
 
@@ -189,24 +192,18 @@ def evaluate_store(
         )
     if accepted_serial > stored_serial:
         assert ledger is not None
-        return Recover(
-            f"the store is outdated: it has {stored.version}, but this server already has {ledger.version}"
-        )
+        return Recover(f"the store is outdated: it has {stored.version}, but this server already has {ledger.version}")
     return UpToDate()
 
 
-def _evaluate_empty_store(
-    mark: HighWater, known: names.Serial, seed: mirror.Content | None
-) -> TakeSeed | Recover:
+def _evaluate_empty_store(mark: HighWater, known: names.Serial, seed: mirror.Content | None) -> TakeSeed | Recover:
     if mark.mark is not None or mark.damaged:
         issued = "a revision" if mark.mark is None else str(mark.mark.version)
         return Recover(f"the store is empty, although {issued} was issued from it")
     if seed is None:
         return Recover("the store is empty, and the initial configuration from `server init` is missing")
     if known > seed.numbers.target:
-        return Recover(
-            "the store is empty, but this server already has a newer revision than the initial one"
-        )
+        return Recover("the store is empty, but this server already has a newer revision than the initial one")
     return TakeSeed()
 
 

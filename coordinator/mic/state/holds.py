@@ -27,9 +27,7 @@ def freezes_for_target(held: Iterable[records.Hold], wall: float) -> tuple[objec
     by_end: dict[tuple[float, bool], list[names.SiteName]] = {}
     for one in unexpired_holds(held, wall, FREEZE):
         by_end.setdefault((one.until, bool(one.site)), []).append(names.SiteName(one.site))
-    return tuple(
-        objects.Freeze(end, tuple(sorted(filter(None, sites)))) for (end, _), sites in sorted(by_end.items())
-    )
+    return tuple(objects.Freeze(end, tuple(sorted(filter(None, sites)))) for (end, _), sites in sorted(by_end.items()))
 
 
 def rename_sites(
@@ -58,9 +56,7 @@ def servers_in_maintenance(
     return frozenset(server for server, item in asked.items() if item.name in servers or item.site in sites)
 
 
-def maintenance_of(
-    held: Iterable[records.Hold], item: convergence.TargetServer, wall: float
-) -> records.Hold | None:
+def maintenance_of(held: Iterable[records.Hold], item: convergence.TargetServer, wall: float) -> records.Hold | None:
     """Return the maintenance period that covers a server. If both the server and its site are in maintenance,
     return the server's period.
     """

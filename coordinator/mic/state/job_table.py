@@ -20,9 +20,7 @@ QUEUE = b"/private/jobs/queue/"
 IDLE_POLL_S = 300.0  # finds the runs that a technician has started on the server
 RETRY_S = 10.0
 RUNNING_POLL_S = (2.0, 30.0)
-REPEATED_FAILURE_S = (
-    3600.0  # a job that keeps failing causes one event in this time, so it cannot displace all others
-)
+REPEATED_FAILURE_S = 3600.0  # a job that keeps failing causes one event in this time, so it cannot displace all others
 
 
 class QueuedRequest(msgspec.Struct, frozen=True):
@@ -82,12 +80,8 @@ class JobReportTable:
 
     def failed_jobs(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
         """Return the names of the enabled jobs at these sites whose last run did not succeed."""
-        jobs = (
-            job for kind in references.JOBS for job in expanded.by_type.get(kind, ()) if job.site in sites
-        )
-        return sorted(
-            job.name for job in jobs if (status := self.status(job.server, job.name)) and status.has_failed
-        )
+        jobs = (job for kind in references.JOBS for job in expanded.by_type.get(kind, ()) if job.site in sites)
+        return sorted(job.name for job in jobs if (status := self.status(job.server, job.name)) and status.has_failed)
 
     def is_due(self, server: names.ServerName, connection: object, now: float) -> bool:
         """Return whether a server should be polled for its job report now.
@@ -121,9 +115,7 @@ class JobReportTable:
         before, known = self.reports.get(server, {}), self.next_report_request(server).known
         self._complete.add(server)
         for role, status in report.jobs.items():
-            self.pending_events += (
-                (server, role, run) for run in _runs_needing_event(before.get(role), status)
-            )
+            self.pending_events += ((server, role, run) for run in _runs_needing_event(before.get(role), status))
             if status.last_finished is not None and status.last_finished.id != known.get(role):
                 runs = job_history.from_report(server, status, report.last_lines.get(role, {}))
                 self.new_runs[role] = job_history.merge_runs(self.new_runs.get(role, ()), runs)
@@ -135,9 +127,7 @@ class JobReportTable:
         self._due[server] = (now + pause_s, self._due.get(server, (now, None))[1])
 
 
-def _trim_to_latest_runs(
-    status: job_messages.Status, before: job_messages.Status | None
-) -> job_messages.Status:
+def _trim_to_latest_runs(status: job_messages.Status, before: job_messages.Status | None) -> job_messages.Status:
     """Return a job's status, reduced to only the last finished run and the current run. A replaced server does not
     know the job's last success, so that time is taken from the earlier status.
     """
@@ -157,9 +147,7 @@ def _poll_delay_s(status: job_messages.Status, server_now: float) -> float:
     return max(status.next_run - server_now, 0.0) + shortest_s if status.next_run else IDLE_POLL_S
 
 
-def _runs_needing_event(
-    before: job_messages.Status | None, after: job_messages.Status
-) -> Iterator[job_messages.Run]:
+def _runs_needing_event(before: job_messages.Status | None, after: job_messages.Status) -> Iterator[job_messages.Run]:
     """Yield the new runs that deserve an event: failures, and the first success after a failure."""
     previous = None if before is None else before.last_finished
     finished = [run for run in after.runs if run.result != job_messages.RUNNING]

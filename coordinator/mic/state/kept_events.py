@@ -43,7 +43,9 @@ class Log:
         self._servers: dict[str, str] = {}
         self._unwell: set[str] = set()
         self._affected: dict[str, tuple[str, ...]] = {}
-        """The applications of the last event of each server that has not converged. Its next event concerns them too."""
+        """The applications of the last event of each server that has not converged. Its next event concerns
+        them too.
+        """
         self._revision = names.NO_VERSION
         self._rollout = (names.NO_VERSION, "")
         for batch in kept:
@@ -102,8 +104,8 @@ class Log:
     def unconverged_servers(self) -> AbstractSet[str]:
         """The names of the servers that have not converged according to the event log.
 
-        Callers of `events_for_snapshot` must pass the current state of these servers, so that the log can record their recovery.
-        Any other server may be omitted if it has converged.
+        Callers of `events_for_snapshot` must pass the current state of these servers, so that the log can record their
+        recovery. Any other server may be omitted if it has converged.
         """
         return self._unwell
 
@@ -145,9 +147,7 @@ class Log:
         version, state = self._rollout
         return version == now.version and state in {now.state, _WELL}
 
-    def _server_events(
-        self, now: event_log.Snapshot, reasons: Mapping[names.ServerId, str]
-    ) -> Iterator[records.Event]:
+    def _server_events(self, now: event_log.Snapshot, reasons: Mapping[names.ServerId, str]) -> Iterator[records.Event]:
         moved = {
             server: one
             for server, one in now.servers.items()

@@ -25,9 +25,13 @@ MOVE = b"/private/move"
 TERM = b"/private/term"
 LEASE = b"/private/lease"
 VERIFIED_TERM = b"/private/verified-term"
-"""The term whose leader has found the store intact. Only an external store has it. Releases before 0.7.0 ignore this key."""
+"""The term whose leader has found the store intact. Only an external store has it. Releases before 0.7.0 ignore this
+key.
+"""
 VERIFICATION_REQUEST = b"/private/verification-request"
-"""An empty key that a standby writes to make the leader rewrite `VERIFIED_TERM`. Releases before 0.7.0 ignore this key."""
+"""An empty key that a standby writes to make the leader rewrite `VERIFIED_TERM`. Releases before 0.7.0
+ignore this key.
+"""
 AUDIT_NEXT = b"/private/audit-next"
 DRAFTS = b"/private/drafts/"
 PREPARATIONS = b"/private/preparations"
@@ -35,14 +39,18 @@ PREPARATIONS = b"/private/preparations"
 HOLDS = b"/private/holds"
 """The key for the maintenance periods and freezes. Release 0.1.0 ignores this key."""
 ENDED_FREEZES = b"/private/ended-freezes"
-"""The key for the freezes that operators have ended or replaced after a recovery. Releases before 0.7.0 ignore this key."""
+"""The key for the freezes that operators have ended or replaced after a recovery. Releases before 0.7.0 ignore this
+key.
+"""
 ROLLOUT = b"/private/rollout"
 """The key for the most recent rollout that was more than a plain apply.
 
 Release 0.2.0 does not read this key, so the rollout is also summarised under `MIGRATION`, `STAGED` and `UNCONFIRMED`.
 """
 OWED_RELEASES = b"/private/owed-releases/"
-"""The records of the releases that servers still owe after their rollout, by ID. Releases up to 0.5.0 ignore these keys."""
+"""The records of the releases that servers still owe after their rollout, by ID. Releases up to 0.5.0 ignore these
+keys.
+"""
 APPLICATION_ROLLOUTS = b"/private/application-rollouts/"
 """The most recent rollout and the owed releases of each application."""
 MIGRATION = b"/private/migration"

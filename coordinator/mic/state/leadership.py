@@ -86,9 +86,7 @@ def lease_factor(store: port.Store) -> int:
     """Return the power of two by which the leadership lease is lengthened for the store's current speed."""
     slow_s = store.slow_s if isinstance(store, port.External) else 0.0
     needed_s = 2 * RENEW_S + SLOW_RESPONSES * slow_s if slow_s else 0.0
-    return next(
-        (factor for factor in LEASE_FACTORS if factor * limits.LEASE_TTL_S >= needed_s), LEASE_FACTORS[-1]
-    )
+    return next((factor for factor in LEASE_FACTORS if factor * limits.LEASE_TTL_S >= needed_s), LEASE_FACTORS[-1])
 
 
 class LeadershipEnv(msgspec.Struct, frozen=True):
@@ -128,8 +126,8 @@ class Leadership:
     async def acquire(cls, store: port.Store, means: LeadershipEnv) -> "Leadership":
         """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
-        Raises `LeadershipHeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
-        term, or any error of the store.
+        Raises `LeadershipHeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing
+        the term, or any error of the store.
         """
         for _ in range(TRIES):
             reader = await prefetch.read(store, (keys.LEASE, keys.TERM))
@@ -226,7 +224,9 @@ class Leadership:
 
     @contextlib.asynccontextmanager
     async def renewing(self) -> AsyncIterator[None]:
-        """Keep renewing the lease during a block, because loading the state from a slow external store can outlast it."""
+        """Keep renewing the lease during a block, because loading the state from a slow external store can
+        outlast it.
+        """
 
         async def renew_repeatedly() -> None:
             while True:
@@ -294,9 +294,7 @@ class Leadership:
             await self.commit((commands.delete(keys.VERIFIED_TERM),))
             self._verified_revision = 0
 
-    async def commit(
-        self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()
-    ) -> int:
+    async def commit(self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()) -> int:
         """Commit the operations if this coordinator is still the leader and the conditions in `compare` hold.
         Return the store's new revision.
 
@@ -338,9 +336,7 @@ class Leadership:
                         raise
             if not self.left_s:
                 break
-            await anyio.sleep(
-                RETRY_S * min(attempt, 1)
-            )  # immediately the first time: usually only an answer was lost
+            await anyio.sleep(RETRY_S * min(attempt, 1))  # immediately the first time: usually only an answer was lost
         self.over = True
         raise errors.UnknownOutcomeError(
             "the store did not report whether the change was committed",

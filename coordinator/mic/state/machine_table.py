@@ -62,9 +62,7 @@ class MachineFactsTable:
     def record_poll(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
         self._last_polls[server] = now, pause_s, connection
 
-    def record_response(
-        self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float
-    ) -> None:
+    def record_response(self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float) -> None:
         """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock.
 
         A read-only file system that was writable before counts as a fault, even if the server cannot tell.

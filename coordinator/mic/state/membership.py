@@ -45,11 +45,7 @@ def is_enrolled(server: names.ServerId) -> bool:
 def by_name(content: mirror.Content) -> Mapping[names.ServerName, objects.Admission]:
     """Return the membership records that are not expelled, by their unique names."""
     live = [admission.content for admission in content.admissions.values()]
-    return {
-        admission.name: admission
-        for admission in live
-        if admission.state is not objects.AdmissionState.EXPELLED
-    }
+    return {admission.name: admission for admission in live if admission.state is not objects.AdmissionState.EXPELLED}
 
 
 def target_servers(
@@ -58,22 +54,18 @@ def target_servers(
     """Return all servers that must acknowledge this configuration."""
     places, live = topology.site_by_server(expanded.document), by_name(content)
     result = {
-        live[server].server_id if server in live else placeholder_id(server): convergence.TargetServer(
-            server, site
-        )
+        live[server].server_id if server in live else placeholder_id(server): convergence.TargetServer(server, site)
         for server, site in places.items()
     }
     for admission in live.values():
         if admission.state is objects.AdmissionState.PLACED and admission.name not in places:
-            result[admission.server_id] = convergence.TargetServer(
-                admission.name, admission.site, leaving=True
-            )
+            result[admission.server_id] = convergence.TargetServer(admission.name, admission.site, leaving=True)
     return result
 
 
 class TargetsCache:
-    """Caches the set of servers that must acknowledge a revision (the result of `target_servers`). The cache stays valid
-    until the membership records or the servers' sites change, which most revisions leave untouched.
+    """Caches the set of servers that must acknowledge a revision (the result of `target_servers`). The cache stays
+    valid until the membership records or the servers' sites change, which most revisions leave untouched.
     """
 
     def __init__(self) -> None:
@@ -91,9 +83,7 @@ class TargetsCache:
         return self._targets
 
 
-def updates_on_activation(
-    content: mirror.Content, expanded: expansion.Expanded
-) -> tuple[objects.Admission, ...]:
+def updates_on_activation(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
     """Return the membership records that must be updated when a document becomes active, each with a new serial
     number.
 
@@ -146,8 +136,7 @@ def received_name_after(admission: objects.Admission, other: objects.Admission) 
     """
     generation = min(admission.generation, other.generation)
     own_serial, other_serial = (
-        one.serial if one.generation == generation else one.earlier or one.serial
-        for one in (admission, other)
+        one.serial if one.generation == generation else one.earlier or one.serial for one in (admission, other)
     )
     return own_serial > other_serial
 
@@ -168,9 +157,7 @@ def mark_expelled(admission: objects.Admission) -> objects.Admission:
     return msgspec.structs.replace(admission, state=state, site=nowhere, parents=())
 
 
-def assign_serials(
-    content: mirror.Content, admissions: tuple[objects.Admission, ...]
-) -> tuple[objects.Admission, ...]:
+def assign_serials(content: mirror.Content, admissions: tuple[objects.Admission, ...]) -> tuple[objects.Admission, ...]:
     """Give these membership records the next serial numbers. All membership records share one counter."""
     last = content.numbers.admission
     generation = max(last.generation, content.version.generation, 1)

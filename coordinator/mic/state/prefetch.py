@@ -28,7 +28,9 @@ class _Prefetched:
 
 
 async def read(store: port.Store, keys: Iterable[bytes], prefixes: Iterable[bytes] = ()) -> port.Reader:
-    """Return a reader for a single pass over these keys and prefixes. Errors of the store are passed on to the caller."""
+    """Return a reader for a single pass over these keys and prefixes. Errors of the store are passed on to
+    the caller.
+    """
     if not isinstance(store, port.External):
         return store
     reader = _Prefetched(store)

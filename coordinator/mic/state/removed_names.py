@@ -1,6 +1,7 @@
 """Records the data and the servers that removed roles and sites had, because old revisions are pruned.
 
-The record is written by the transaction that activates the removal. It is read only for names that no stored revision has.
+The record is written by the transaction that activates the removal. It is read only for names that no stored revision
+has.
 """
 
 import msgspec
@@ -35,9 +36,7 @@ async def record_removal_writes(
     store: port.Store, old: expansion.Expanded, new: expansion.Expanded
 ) -> list[commands.Put]:
     """Return the write that records what a new revision removes."""
-    if old is new or (
-        old.roles.keys() <= new.roles.keys() and old.document.sites.keys() <= new.document.sites.keys()
-    ):
+    if old is new or (old.roles.keys() <= new.roles.keys() and old.document.sites.keys() <= new.document.sites.keys()):
         return []
     known = await load(store)
     roles, sites, document = dict(known.roles), dict(known.sites), old.document

@@ -58,7 +58,9 @@ class PolicyValueSource(enum.StrEnum):
 
 
 class Policy(msgspec.Struct, frozen=True, array_like=True):
-    """The settings with which a change is rolled out. `rollout.rules.policy.resolve` builds the policy of a new change."""
+    """The settings with which a change is rolled out. `rollout.rules.policy.resolve` builds the policy of a
+    new change.
+    """
 
     stages: tuple[str, ...] = ()
     lenient: bool = False
@@ -328,7 +330,9 @@ def advance_step(record: Record) -> Record:
     if record.current is not None and Precondition.APPROVAL in record.current.preconditions:
         reason = "all listed stages are healthy, and the remaining servers need your approval"
         if not (passed := record.steps[record.step - 1]).servers:
-            reason = f"no server of stage {passed.stage} has tested the release, so the remaining servers need your approval"
+            reason = (
+                f"no server of stage {passed.stage} has tested the release, so the remaining servers need your approval"
+            )
         return with_state(record, State.PAUSED, reason)
     return record
 

@@ -55,17 +55,13 @@ class Latest(msgspec.Struct, frozen=True):
         """The migration in progress."""
         return None if self.in_progress is None else self.in_progress.migration
 
-    def with_record(
-        self, record: rollout_record.Record, documents: migrations.Documents | None = None
-    ) -> "Latest":
+    def with_record(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> "Latest":
         """Return a copy with the rollout record replaced and the summaries updated. A migration in progress keeps
         its documents unless new documents are given.
         """
         is_migrating = record.in_progress and record.migration is not None
         documents = (documents or self.documents) if is_migrating else None
-        return Latest(
-            record, documents, rollout_summaries.update_from_record(self.summaries, record), self.owed
-        )
+        return Latest(record, documents, rollout_summaries.update_from_record(self.summaries, record), self.owed)
 
 
 STORED = msgspec.msgpack.Decoder(Stored)
@@ -94,9 +90,7 @@ async def load(store: port.Reader, target: objects.Target) -> Latest:
     return Latest(record, documents, summaries, owed).with_record(_reconcile_record(record, target))
 
 
-async def _load_owed_releases(
-    store: port.Reader, target: objects.Target
-) -> tuple[rollout_record.Record, ...]:
+async def _load_owed_releases(store: port.Reader, target: objects.Target) -> tuple[rollout_record.Record, ...]:
     """Load the owed releases. A recovery ends them as it ends a rollout, because its backup may be outdated."""
     stored = (OWED.decode(item.value) for item in (await store.scan(keys.OWED_RELEASES)).items)
     current = (record for record in stored if record.version.generation == target.generation)

@@ -16,9 +16,7 @@ from coordinator.config import replica_sets
 from coordinator.mic.state import records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record, State
 
-NEEDS_UPGRADE = (
-    "this rollout uses options that need version 0.3.0; upgrade the coordinator, or abort the rollout"
-)
+NEEDS_UPGRADE = "this rollout uses options that need version 0.3.0; upgrade the coordinator, or abort the rollout"
 
 
 class LegacySummaries(msgspec.Struct, frozen=True, array_like=True):
@@ -117,9 +115,7 @@ def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record |
     staged = from_staged(summaries)
     unconfirmed = from_unconfirmed(summaries, active)
     migration = from_migration(summaries)
-    step = next(
-        (record for record in (staged, unconfirmed) if record is not None and record.in_progress), None
-    )
+    step = next((record for record in (staged, unconfirmed) if record is not None and record.in_progress), None)
     if migration is None or not migration.in_progress:
         finished = (record for record in (staged, unconfirmed, migration) if record is not None)
         return step or max(finished, key=lambda record: record.started, default=None)
@@ -153,9 +149,7 @@ def from_staged(summaries: LegacySummaries) -> Record | None:
         message=staged.message,
         started=staged.started,
         base=staged.base,
-        policy=rollout_record.Policy(
-            stages, healthy_s=staged.stage_s, keep=staged.keep, keep_per=replica_sets.SYSTEM
-        ),
+        policy=rollout_record.Policy(stages, healthy_s=staged.stage_s, keep=staged.keep, keep_per=replica_sets.SYSTEM),
         request=staged.request,
         request_digest=staged.request_digest,
         state=State(staged.state),

@@ -35,9 +35,7 @@ class Totals:
         self.restarts: Counter[str] = Counter(dict.fromkeys((*measurements.RESTARTS, OTHER), 0))
         self._known: dict[names.ServerId, _LastServerCounts] = {}
 
-    def due_servers(
-        self, facts: Mapping[names.ServerId, convergence.Facts], now: float
-    ) -> list[names.ServerId]:
+    def due_servers(self, facts: Mapping[names.ServerId, convergence.Facts], now: float) -> list[names.ServerId]:
         """Return the connected servers to poll now, starting with the one that has waited longest."""
         candidates = []
         for server, one in facts.items():

@@ -100,9 +100,7 @@ class State(msgspec.Struct, frozen=True):
         return self.expanded.document
 
 
-NOBODY = expansion.Expanded(
-    model.Document(schema=model.SCHEMA, general=model.General(master_domain="")), {}, {}, {}
-)
+NOBODY = expansion.Expanded(model.Document(schema=model.SCHEMA, general=model.General(master_domain="")), {}, {}, {})
 """The active document of a system without configuration."""
 
 
@@ -118,9 +116,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
 
 async def _load(store: port.Reader, target: port.KeyValue, cluster: names.ClusterId) -> State:
     if (trust := await store.get(keys.TRUST)) is None:
-        raise errors.DamagedError(
-            "the store is damaged: the public keys that verify the active revision are missing"
-        )
+        raise errors.DamagedError("the store is damaged: the public keys that verify the active revision are missing")
     keyring = signing.Keyring.from_trusted_bundle(trust.value, cluster)
     raws = [item.value for item in (await store.scan(keys.ADMISSIONS)).items]
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
@@ -198,11 +194,7 @@ async def body(store: port.Reader, digest: names.Digest) -> bytes | None:
 async def _records(store: port.Reader, keyring: signing.Keyring) -> dict[int, objects.Record]:
     items = (await store.scan(keys.RECORDS)).items
     signed = [mirror.verify(item.value, keyring) for item in items]
-    return {
-        record.content.revision: record.content
-        for record in signed
-        if isinstance(record, mirror.SignedRecord)
-    }
+    return {record.content.revision: record.content for record in signed if isinstance(record, mirror.SignedRecord)}
 
 
 async def _rollouts(store: port.Reader) -> dict[names.RolloutId, state_records.Rollout]:
@@ -227,10 +219,7 @@ async def _holds(store: port.Reader) -> tuple[state_records.Hold, ...]:
 
 async def _load_last_seen(store: port.Reader) -> dict[str, state_records.LastKnownSiteState]:
     items = (await store.scan(keys.SEEN)).items
-    return {
-        item.key.removeprefix(keys.SEEN).decode(): state_records.SITE_SEEN.decode(item.value)
-        for item in items
-    }
+    return {item.key.removeprefix(keys.SEEN).decode(): state_records.SITE_SEEN.decode(item.value) for item in items}
 
 
 def prune_old_revisions(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
@@ -274,9 +263,7 @@ def _remove_revisions(current: State, removed: Sequence[int]) -> tuple[tuple[com
             commands.delete(keys.trace(revision)),
         ]
         if current.records[revision].digest not in digests:
-            operations.append(
-                commands.delete_prefix(keys.document_body_prefix(current.records[revision].digest))
-            )
+            operations.append(commands.delete_prefix(keys.document_body_prefix(current.records[revision].digest)))
     ended = [rollout.id for rollout in current.rollouts.values() if rollout.version.revision in removed]
     operations += [commands.delete(keys.rollout(rollout)) for rollout in ended]
     rollouts = {key: rollout for key, rollout in current.rollouts.items() if key not in ended}

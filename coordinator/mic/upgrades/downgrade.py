@@ -36,32 +36,25 @@ async def find_obstacles(
         obstacles.append(Obstacle("site_limit", message, "remove the accounts with `tiercast admin remove`"))
     if _has_weekly_window(ctx.state.document) and protocol < features.WEEKLY_WINDOW.since:
         message = f"the active document has {features.WEEKLY_WINDOW.name}"
-        obstacles.append(
-            Obstacle("document", message, "use one daily window instead, and apply the document")
-        )
+        obstacles.append(Obstacle("document", message, "use one daily window instead, and apply the document"))
     groups = ctx.component(failover.FailoverState).states() if protocol < features.SITE_FAILOVER.since else []
-    if unsettled := [
-        one.group for one in groups if one.state in {group_states.NO_ACTIVE, group_states.UNKNOWN}
-    ]:
-        message = f"these standby groups have no known active instance, and the release cannot choose one safely: {wording.listing(unsettled)}"
+    if unsettled := [one.group for one in groups if one.state in {group_states.NO_ACTIVE, group_states.UNKNOWN}]:
+        message = (
+            "these standby groups have no known active instance, and the release cannot choose one safely: "
+            f"{wording.listing(unsettled)}"
+        )
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
     warnings = [warning async for warning in _lost_feature_warnings(ctx, protocol)]
     view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
         listed = wording.listing(sorted(view.targets[one].name for one in offline))
-        warnings.append(
-            f"these offline servers wait for a maintenance window, and may restart outside it: {listed}"
-        )
+        warnings.append(f"these offline servers wait for a maintenance window, and may restart outside it: {listed}")
     if groups:
-        warnings.append(
-            "a standby group has no active instance while its servers cannot reach the coordinator"
-        )
+        warnings.append("a standby group has no active instance while its servers cannot reach the coordinator")
     return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
 
 
-async def unreadable_data(
-    ctx: context.RequestContext, protocol: int, store_level: int
-) -> AsyncIterator[Obstacle]:
+async def unreadable_data(ctx: context.RequestContext, protocol: int, store_level: int) -> AsyncIterator[Obstacle]:
     """Yield the data that a release with this protocol and this feature level of the store cannot read."""
     async for obstacle in _unreadable_document_obstacles(ctx, protocol):
         yield obstacle
@@ -90,19 +83,13 @@ def _unfinished_work_obstacles(ctx: context.RequestContext) -> Iterator[Obstacle
     elif state.prepared is not None:
         hint = "run `tiercast apply --prepared` or `tiercast apply --withdraw`"
         yield Obstacle("prepared", f"revision {state.prepared.record.revision} is prepared", hint)
-    held = sorted(
-        one.name for server, one in view.targets.items() if view.facts[server].sync is convergence.Sync.HELD
-    )
+    held = sorted(one.name for server, one in view.targets.items() if view.facts[server].sync is convergence.Sync.HELD)
     if held:
         message = f"these servers are waiting to start the active revision: {wording.listing(held)}"
-        yield Obstacle(
-            "window", message, "wait for their maintenance window, or run `tiercast rollout resume --now`"
-        )
+        yield Obstacle("window", message, "wait for their maintenance window, or run `tiercast rollout resume --now`")
 
 
-async def _unreadable_document_obstacles(
-    ctx: context.RequestContext, protocol: int
-) -> AsyncIterator[Obstacle]:
+async def _unreadable_document_obstacles(ctx: context.RequestContext, protocol: int) -> AsyncIterator[Obstacle]:
     """Yield what the release cannot read in the active document, and in the documents that servers may still run."""
     active = await anyio.to_thread.run_sync(_roles_by_unreadable_feature, ctx, ctx.state.expanded, protocol)
     for description, roles in active.items():
@@ -121,7 +108,10 @@ async def _unreadable_document_obstacles(
                 behind |= servers
                 break
     if behind:
-        message = f"these servers may still run an earlier revision that the release cannot read: {wording.listing(sorted(behind))}"
+        message = (
+            "these servers may still run an earlier revision that the release cannot read: "
+            f"{wording.listing(sorted(behind))}"
+        )
         yield Obstacle("behind", message, "wait until they run the active revision, or expel them")
 
 
@@ -137,18 +127,14 @@ def _roles_by_unreadable_feature(
 async def _accounts_with_deploy_scope(ctx: context.RequestContext) -> list[str]:
     """Return the accounts that have such a token, and the groups of single sign-on that are mapped to the scope."""
     settings, wall = await sso.load(ctx.store) or sso.Settings(), ctx.clock.wall()
-    holders = [
-        (one.name, one.scopes) for one in await accounts.tokens_of(ctx.store) if not one.is_expired(wall)
-    ]
+    holders = [(one.name, one.scopes) for one in await accounts.tokens_of(ctx.store) if not one.is_expired(wall)]
     holders += ((f"the group {group}", grant.scopes) for group, grant in settings.groups.items())
     return sorted({name for name, own in holders if scopes.deployed_applications(own)})
 
 
 async def _newest_uncompilable_revision(ctx: context.RequestContext, protocol: int) -> int:
     """Return the newest revision before the active one whose source the release cannot compile, or 0."""
-    for revision in sorted(
-        (one for one in ctx.state.records if one < ctx.state.version.revision), reverse=True
-    ):
+    for revision in sorted((one for one in ctx.state.records if one < ctx.state.version.revision), reverse=True):
         source = await kept_source.files_of_revision(ctx, revision)
         if kept_source.is_source(source):
             newer_keys = await anyio.to_thread.run_sync(known_versions.newer_source_keys, source, protocol)

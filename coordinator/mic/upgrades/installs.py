@@ -69,9 +69,7 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
     line = join_lines.issue_token(
         ctx.deps.authority.ca_pem, ctx.deps.authority.ca_key_pem, ctx.deps.cluster, request.id
     )
-    if not join_lines.proofs_equal(
-        hashlib.sha256(line.text.encode()).hexdigest().encode(), request.ticket.encode()
-    ):
+    if not join_lines.proofs_equal(hashlib.sha256(line.text.encode()).hexdigest().encode(), request.ticket.encode()):
         raise errors.UnauthenticatedError("the join token is wrong", hint="copy the whole line again")
     token, hint = (
         await join_tokens.read(ctx.store, request.id),
@@ -81,12 +79,8 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
     if token is None or reference is None:
         raise errors.NotAllowedError("this join token is unknown or does not permit a download", hint=hint)
     if token.revoked or ctx.clock.wall() >= token.expires:
-        raise errors.NotAllowedError(
-            f"this join token {'was revoked' if token.revoked else 'has expired'}", hint=hint
-        )
+        raise errors.NotAllowedError(f"this join token {'was revoked' if token.revoked else 'has expired'}", hint=hint)
     place = topology.placement_of(ctx.state.document, token.server)
     limit = None if place is None else bandwidth.bytes_per_s(ctx.state.document, place.site)
     script = await _build_install_script(ctx, reference, converts=token.converts)
-    return messages.InstallPermit(
-        reference.name, reference.digest, script, limit, place.site if place else ""
-    )
+    return messages.InstallPermit(reference.name, reference.digest, script, limit, place.site if place else "")

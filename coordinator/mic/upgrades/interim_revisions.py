@@ -20,12 +20,8 @@ CHECK_S = 2.0
 AGAIN_S = 10.0  # between two deliveries, if the first one was lost
 ATTEMPTS = 6  # a server that has ignored this many deliveries gets the next one only after `CYCLE_S`
 MUTED_S = 180.0  # a server without a relay of its own needs twice `limits.STALE_S` to try another parent
-CYCLE_S = (
-    1800.0  # a server may have no route to the coordinator, and its site must not stay without heartbeats
-)
-BY_HAND = (
-    "install the release on it with the line that `tiercast token create --install --server NAME` prints"
-)
+CYCLE_S = 1800.0  # a server may have no route to the coordinator, and its site must not stay without heartbeats
+BY_HAND = "install the release on it with the line that `tiercast token create --install --server NAME` prints"
 
 
 class _ServerUpgradeProgress(msgspec.Struct):
@@ -58,9 +54,7 @@ def describe(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, 
     return progress.state, f"cannot read revision {ctx.state.version.revision}; {progress.detail}"
 
 
-def _cannot_read_active_revision(
-    ctx: context.RequestContext, server: names.ServerId, release: Reference
-) -> bool:
+def _cannot_read_active_revision(ctx: context.RequestContext, server: names.ServerId, release: Reference) -> bool:
     facts = ctx.convergence.facts[server]
     ack = facts.ack
     if ack is None or ack.code != site_reader.UNREADABLE or not (facts.links and ack.platform):
@@ -83,9 +77,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
             if ack.code != messages.UPGRADE_PENDING:
                 del known[server]
     servers = (
-        []
-        if release is None
-        else [one for one in view.targets if _cannot_read_active_revision(ctx, one, release)]
+        [] if release is None else [one for one in view.targets if _cannot_read_active_revision(ctx, one, release)]
     )
     for server in servers:
         assert release is not None
@@ -102,9 +94,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     return CHECK_S
 
 
-def _may_proceed(
-    ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress
-) -> bool:
+def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress) -> bool:
     """Return whether the server still needs its interim revision and may start it now. Otherwise record the reason."""
     version = release_labels.version(progress.release)
     if progress.has_switched:
@@ -145,7 +135,9 @@ def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
 
 
 def _outdated_relay_link(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
-    """Return the connection that leads to a server, if it belongs to a relay that cannot pass an interim revision on."""
+    """Return the connection that leads to a server, if it belongs to a relay that cannot pass an interim
+    revision on.
+    """
     link = ctx.master.route_to(server)
     child = None if link is None else ctx.master.publisher.children.get(link)
     is_relay = child is not None and child.hello.kind is messages.ChildKind.IC
@@ -164,7 +156,10 @@ def _silenced_relay_link(
     if now < progress.detour_since + MUTED_S:
         return link
     progress.state = upgrades.FAILED
-    progress.detail = f"it does not reach the coordinator, and its site relay is too old to pass the release on; upgrade the relay's server, or {BY_HAND}"
+    progress.detail = (
+        "it does not reach the coordinator, and its site relay is too old to pass the release on; upgrade the "
+        f"relay's server, or {BY_HAND}"
+    )
     return None
 
 
@@ -185,7 +180,10 @@ async def _send_interim_revision(
         return
     if document.digest == status.digest:
         progress.state, progress.is_settled = upgrades.UPGRADING, True
-        progress.detail = f"has been told to install Tiercast {version}, and cannot report progress or a failure before it runs that version"
+        progress.detail = (
+            f"has been told to install Tiercast {version}, and cannot report progress or a failure "
+            "before it runs that version"
+        )
         return
     content, link = ctx.state.content, ctx.master.route_to(server)
     if link is None or content.target is None or _outdated_relay_link(ctx, server) is not None:
@@ -195,9 +193,7 @@ async def _send_interim_revision(
     if progress.attempts >= ATTEMPTS:
         progress.state, progress.detail = upgrades.FAILED, f"it has not accepted the release; {BY_HAND}"
     own = content.admissions[server].content
-    delivery = interim.sign_delivery(
-        ctx.signer, content.target.content, own, document, ctx.state.records.keys()
-    )
+    delivery = interim.sign_delivery(ctx.signer, content.target.content, own, document, ctx.state.records.keys())
     if frames := ctx.master.publisher.deliver(delivery):
         ctx.dispatch_outputs(frames)
     else:
@@ -215,16 +211,8 @@ async def _build_interim_document(
     if record is None or base is None:
         return None
     running = await ctx.decode_document(base)
-    labelled = release_labels.with_releases(
-        running, release_labels.of_document(running)._replace(current=release)
-    )
-    body = (
-        base
-        if labelled is running
-        else await plan.run_in_thread_if_large(ctx.state, model.canonical, labelled)
-    )
-    is_second = kept_source.uses_tiercast2_rules(
-        ctx, await kept_source.files_of_revision(ctx, record.revision)
-    )
+    labelled = release_labels.with_releases(running, release_labels.of_document(running)._replace(current=release))
+    body = base if labelled is running else await plan.run_in_thread_if_large(ctx.state, model.canonical, labelled)
+    is_second = kept_source.uses_tiercast2_rules(ctx, await kept_source.files_of_revision(ctx, record.revision))
     known_base = base if record.digest == status.digest else None
     return interim.Document(record.revision, body, model.digest(body), running.servers, is_second, known_base)

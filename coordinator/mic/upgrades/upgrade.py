@@ -26,9 +26,7 @@ from coordinator.support import wording
 CONVERT = "run the line that `tiercast token create --install --server NAME` prints on each of them"
 
 
-async def upgrade(
-    ctx: context.RequestContext, caller: context.Caller, arguments: upgrades.Upgrade
-) -> base.Applied:
+async def upgrade(ctx: context.RequestContext, caller: context.Caller, arguments: upgrades.Upgrade) -> base.Applied:
     """Roll out a release. Raises `NotFoundError` if the release is not stored, `RefusedError` if it cannot run this
     system, and the errors of an apply.
     """
@@ -70,7 +68,10 @@ async def upgrade(
     applied = await submit.submit(ctx, caller, change)
     servers = _server_releases(ctx, version)
     unmanaged = [server.server for server in servers if server.state == upgrades.UNMANAGED]
-    warning = f"these servers were not installed from a release, so they keep their version: {wording.listing(unmanaged)}; to convert them, {CONVERT}"
+    warning = (
+        f"these servers were not installed from a release, so they keep their version: {wording.listing(unmanaged)}; "
+        f"to convert them, {CONVERT}"
+    )
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if unmanaged else applied
 
 
@@ -86,9 +87,7 @@ async def _request_worker_refresh(
     )
     servers = worker_refresh.roles_in_outdated_workers(ctx, refresh)
     change = msgspec.structs.replace(change, options=stages.options_of(arguments), message=arguments.message)
-    applied = await submit.submit(
-        ctx, caller, await worker_refresh.build_change(ctx, change, refresh, servers)
-    )
+    applied = await submit.submit(ctx, caller, await worker_refresh.build_change(ctx, change, refresh, servers))
     later = [
         one.server
         for one in _server_releases(ctx, version)
@@ -96,7 +95,10 @@ async def _request_worker_refresh(
         and one.state != upgrades.NOT_ENROLLED
         and (one.old_workers or one.version != version)
     ]
-    warning = f"the worker processes of {wording.listing(later)} are replaced later, once these servers run Tiercast {version} and wait for no other change"
+    warning = (
+        f"the worker processes of {wording.listing(later)} are replaced later, once these servers run Tiercast "
+        f"{version} and wait for no other change"
+    )
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if later else applied
 
 
@@ -115,15 +117,11 @@ def _desired_releases(
         return release_labels.Releases(active.previous, refreshed=active.refreshed)
     reference = releases.find(ctx, arguments.version)
     if reference is None:
-        raise errors.NotFoundError(
-            f"version {arguments.version[:40]!r} has not been uploaded", hint=releases.UPLOAD
-        )
+        raise errors.NotFoundError(f"version {arguments.version[:40]!r} has not been uploaded", hint=releases.UPLOAD)
     previous = active.current or own
     if reference == active.current:
         return active
-    return release_labels.Releases(
-        reference, None if previous == reference else previous, refreshed=active.refreshed
-    )
+    return release_labels.Releases(reference, None if previous == reference else previous, refreshed=active.refreshed)
 
 
 async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> stages.Options:
@@ -134,8 +132,7 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
     before = await ctx.document(record.base.revision)
     is_upgrading = (
         before is not None
-        and release_labels.of_document(before).references
-        != release_labels.of_document(ctx.state.document).references
+        and release_labels.of_document(before).references != release_labels.of_document(ctx.state.document).references
     )
     return msgspec.structs.replace(options, replace=options.replace or is_upgrading)
 
@@ -147,9 +144,7 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
     known_versions.require_feature_support(
         ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first"
     )
-    obstacles = [
-        one async for one in downgrade.unreadable_data(ctx, description.protocol, description.store_level)
-    ]
+    obstacles = [one async for one in downgrade.unreadable_data(ctx, description.protocol, description.store_level)]
     if obstacles:
         raise errors.RefusedError(
             f"version {description.version} cannot read this system's data: {obstacles[0].message}",
@@ -165,18 +160,18 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
 
 
 def _check_platforms(description: release.Description, servers: list[upgrades.ServerRelease]) -> None:
-    if others := [
-        f"{one.server} ({one.platform})" for one in servers if not description.runs_on(one.platform)
-    ]:
+    if others := [f"{one.server} ({one.platform})" for one in servers if not description.runs_on(one.platform)]:
         raise errors.RefusedError(
-            f"version {description.version} was built for {wording.listing(description.platforms)}, so it does not run on {wording.listing(others)}",
-            hint="build the release with its own Python and a new version number, as in `make dist ARCHITECTURES=... VERSION=...`",
+            f"version {description.version} was built for {wording.listing(description.platforms)}, so it does not "
+            f"run on {wording.listing(others)}",
+            hint=(
+                "build the release with its own Python and a new version number, as in `make dist "
+                "ARCHITECTURES=... VERSION=...`"
+            ),
         )
 
 
-async def status(
-    ctx: context.RequestContext, _caller: context.Caller, _request: upgrades.Look
-) -> upgrades.UpgradeView:
+async def status(ctx: context.RequestContext, _caller: context.Caller, _request: upgrades.Look) -> upgrades.UpgradeView:
     """Return the release of the system, and the version of each server."""
     wanted, revision = release_labels.of_document(ctx.state.document), 0
     record = ctx.state.latest_rollout.in_progress
@@ -204,9 +199,7 @@ def _server_releases(ctx: context.RequestContext, version: str) -> tuple[upgrade
     )
 
 
-def _server_release(
-    ctx: context.RequestContext, server: names.ServerId, version: str
-) -> upgrades.ServerRelease:
+def _server_release(ctx: context.RequestContext, server: names.ServerId, version: str) -> upgrades.ServerRelease:
     view = ctx.convergence
     entry, facts = view.targets[server], view.facts[server]
     ack, detail = facts.ack and by_application.ack_for_applications(facts.ack, (applications.DEFAULT,)), ""

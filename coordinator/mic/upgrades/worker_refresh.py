@@ -1,9 +1,9 @@
 """Replaces the worker processes that an upgrade has left on the old version, by means of ordinary changes.
 
-A request is stored in the document (`release_labels.WorkerRefreshRequest`). A change then labels the servers that have outdated worker
-processes, which counts as a restart of their programs. An older agent would pass that change without a restart, so a
-server is labelled only after it has been upgraded. The coordinator therefore submits a further change when a server
-upgrades later, for example because its site was offline. Each request labels a server at most once.
+A request is stored in the document (`release_labels.WorkerRefreshRequest`). A change then labels the servers that have
+outdated worker processes, which counts as a restart of their programs. An older agent would pass that change without a
+restart, so a server is labelled only after it has been upgraded. The coordinator therefore submits a further change
+when a server upgrades later, for example because its site was offline. Each request labels a server at most once.
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,9 +38,7 @@ class _Progress:
         """The request and the server of each automatic change, which is not repeated if an operator aborts it."""
 
 
-def roles_in_outdated_workers(
-    ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest
-) -> Due:
+def roles_in_outdated_workers(ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest) -> Due:
     """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
     labelled. A server that waits to start another change is left out, because that change must keep its own window.
     """
@@ -55,8 +53,7 @@ def roles_in_outdated_workers(
         if (
             roles
             and not servers[entry.name].labels.get(model.REFRESH_LABEL, "").startswith(f"{refresh.id} ")
-            and by_application.ack_for_applications(ack, (applications.DEFAULT,)).code
-            != messages.UPGRADE_PENDING
+            and by_application.ack_for_applications(ack, (applications.DEFAULT,)).code != messages.UPGRADE_PENDING
             and pending.restart_of(ctx, server) is None
         ):
             due[entry.name] = roles
@@ -69,16 +66,16 @@ async def build_change(
     refresh: release_labels.WorkerRefreshRequest,
     servers: Due,
 ) -> request.ChangeRequest:
-    """Complete a change so that it stores a request and labels `servers`. The highest `keep` of any application applies."""
+    """Complete a change so that it stores a request and labels `servers`. The highest `keep` of any application
+    applies.
+    """
     revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
     releases = release_labels.of_document(active.document)
     refreshed = {
         **releases.refreshed,
         **{name: " ".join((refresh.id, *roles)) for name, roles in servers.items()},
     }
-    labelled = release_labels.with_releases(
-        active.document, releases._replace(refresh=refresh, refreshed=refreshed)
-    )
+    labelled = release_labels.with_releases(active.document, releases._replace(refresh=refresh, refreshed=refreshed))
     sections = (
         rollout_settings.of_document(labelled),
         *(one.rollout for one in labelled.applications.values()),
@@ -113,9 +110,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     elif ctx.clock.monotonic() >= progress.due:
         progress.due = None
         options = stages.Options(window=refresh.window, skip_frozen=True)
-        change = await build_change(
-            ctx, request.ChangeRequest(source=base.Source(), options=options), refresh, servers
-        )
+        change = await build_change(ctx, request.ChangeRequest(source=base.Source(), options=options), refresh, servers)
         try:
             await submit.submit(ctx, context.Caller(context.COORDINATOR, "", base.Verb.UPGRADE, ""), change)
         except errors.TiercastError as error:

@@ -1,7 +1,7 @@
 """Handles `cfg.events`, which follows events, and `cfg.diff`, which compares documents.
 
-However many clients follow the events, the system's state is inspected at most once every `POLL_INTERVAL_S` seconds. If no
-client follows them, the state is not inspected.
+However many clients follow the events, the system's state is inspected at most once every `POLL_INTERVAL_S` seconds. If
+no client follows them, the state is not inspected.
 """
 
 from collections.abc import Set as AbstractSet
@@ -60,15 +60,12 @@ def take_snapshot(
     if unwell is not None:
         converged = convergence.Sync.CONVERGED
         targets = {
-            server: item
-            for server, known in facts.items()
-            if known.sync is not converged and (item := known.asked)
+            server: item for server, known in facts.items() if known.sync is not converged and (item := known.asked)
         }
         if unwell:  # as hardly ever once all have converged
             targets |= {server: item for server, item in observed.targets.items() if item.name in unwell}
     servers = {
-        server: event_log.Server(item.name, item.site, facts[server].sync.value)
-        for server, item in targets.items()
+        server: event_log.Server(item.name, item.site, facts[server].sync.value) for server, item in targets.items()
     }
     unconverged = [server for server in targets if not good(server)]
     reasons = {server: status.reason(ctx, server) for server in unconverged[: event_log.SERVERS_AT_ONCE * 10]}
@@ -93,8 +90,8 @@ def take_snapshot(
 
 
 def _affected_applications(ctx: context.RequestContext, server: names.ServerId) -> tuple[str, ...]:
-    """Return the applications that keep a server from converging. If the server is offline, or if its ack singles out no
-    application, return all applications that have roles on it.
+    """Return the applications that keep a server from converging. If the server is offline, or if its ack singles out
+    no application, return all applications that have roles on it.
     """
     facts = ctx.convergence.facts[server]
     roles = ctx.state.expanded.by_server.get(ctx.convergence.targets[server].name, ())
@@ -121,9 +118,7 @@ async def wait_for_events(
         return views.EventsView(journal.last, bool(request.after), (), state, hidden)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
-            await long_poll.wait_until_above(
-                ctx, ctx.component(event_log.JournalState).seen, long_poll.WAIT_S
-            )
+            await long_poll.wait_until_above(ctx, ctx.component(event_log.JournalState).seen, long_poll.WAIT_S)
             result = (await _refresh_journal(ctx)).after(request.after) or ()
     return views.EventsView(journal.last, False, tuple(result), output_hidden=hidden)
 
@@ -131,9 +126,7 @@ async def wait_for_events(
 # --- documents --------------------------------------------------------------------------------------------------------
 
 
-async def diff_documents(
-    ctx: context.RequestContext, _caller: context.Caller, request: views.Diff
-) -> views.Differs:
+async def diff_documents(ctx: context.RequestContext, _caller: context.Caller, request: views.Diff) -> views.Differs:
     """Return the differences between two documents. Raises `InvalidError` if a document has errors, `NotFoundError`
     if a draft or revision does not exist, and `UsageError` if the request is malformed.
     """
@@ -146,9 +139,7 @@ async def diff_documents(
     def render() -> excerpt.Rendered:
         difference = diff.difference(old.document, new.document, ctx.catalogue)
         if source_differs:
-            change = diff.Change(
-                "source", kept_source.concatenate(old.texts), kept_source.concatenate(new.texts)
-            )
+            change = diff.Change("source", kept_source.concatenate(old.texts), kept_source.concatenate(new.texts))
             difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
         return excerpt.render_difference(difference, full=request.full)
 

@@ -22,7 +22,9 @@ from coordinator.store import commands
 from coordinator.support import wording
 
 DETAIL_CHARACTERS = 40
-_REST = 50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
+_REST = (
+    50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
+)
 SITE_BYTES = 1024 * 1024  # the stored state of one site, which is rewritten often
 _Ack = TypeVar("_Ack", messages.AckState, messages.ApplicationAck)
 _FRAME_BYTES = 64  # of msgpack around all rows of a site
@@ -53,17 +55,15 @@ def _recency_key(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Vers
 class ServersBySite:
     """The known servers, grouped by the store key of their site.
 
-    The grouping is cached until the membership records change. Without the cache, the function `take_snapshot` would take
-    twice as long to collect the servers' state.
+    The grouping is cached until the membership records change. Without the cache, the function `take_snapshot` would
+    take twice as long to collect the servers' state.
     """
 
     def __init__(self) -> None:
         self._of: tuple[object, int] = None, 0
         self._sites: dict[str, list[tuple[names.ServerId, convergence.Facts]]] = {}
 
-    def sites(
-        self, ctx: context.RequestContext
-    ) -> Mapping[str, list[tuple[names.ServerId, convergence.Facts]]]:
+    def sites(self, ctx: context.RequestContext) -> Mapping[str, list[tuple[names.ServerId, convergence.Facts]]]:
         admissions, known = ctx.state.content.admissions, ctx.convergence.facts
         if self._of[0] is not admissions or self._of[1] != len(known):  # no server is ever forgotten there
             self._of, self._sites = (admissions, len(known)), {}
@@ -155,10 +155,7 @@ def _is_unchanged(seen: records.LastKnownSiteState, before: records.LastKnownSit
     if before is None or seen.servers.keys() != before.servers.keys():
         return False
     stored = before.servers
-    return all(
-        item == msgspec.structs.replace(stored[server], last=item.last)
-        for server, item in seen.servers.items()
-    )
+    return all(item == msgspec.structs.replace(stored[server], last=item.last) for server, item in seen.servers.items())
 
 
 class Watcher:
@@ -244,9 +241,7 @@ class Watcher:
         operations, changed = list[commands.Operation](), dict[str, records.LastKnownSiteState]()
         for site, item in take_snapshot(ctx, self._servers_by_site).items():
             before = ctx.state.seen.get(site)
-            part, encoded = (
-                _shrink_to_value_limit(item) if before is not None and before.left_out else (item, b"")
-            )
+            part, encoded = _shrink_to_value_limit(item) if before is not None and before.left_out else (item, b"")
             if _is_unchanged(part, before) and moved.isdisjoint(part.servers):
                 continue
             changed[site], encoded = (part, encoded) if encoded else _shrink_to_value_limit(part)
@@ -257,9 +252,7 @@ class Watcher:
         current = None if rollout is None else rollout_history.with_current_state(ctx, rollout)
         if current is not None and rollout is not None and _rollout_needs_saving(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
-            new_state = msgspec.structs.replace(
-                new_state, rollouts={**new_state.rollouts, current.id: current}
-            )
+            new_state = msgspec.structs.replace(new_state, rollouts={**new_state.rollouts, current.id: current})
         return context.Change(tuple(operations), new_state) if operations else None
 
 

@@ -69,9 +69,7 @@ def _page(
 # --- servers ----------------------------------------------------------------------------------------------------------
 
 
-async def servers(
-    ctx: context.RequestContext, caller: context.Caller, request: views.Servers
-) -> views.ServersView:
+async def servers(ctx: context.RequestContext, caller: context.Caller, request: views.Servers) -> views.ServersView:
     """List the servers of the document, followed by the unassigned servers. Accounts of other domains see only
     the servers of their sites.
     """
@@ -79,9 +77,7 @@ async def servers(
     selector = _selector(request)
     unfiltered = selector == selection.Selector()
     selected = (
-        selection.select(ctx.state.expanded, selector, visible_sites).servers
-        if request.label or request.like
-        else None
+        selection.select(ctx.state.expanded, selector, visible_sites).servers if request.label or request.like else None
     )
     result: list[tuple[str, names.ServerId | base.ServerView]] = [
         (f"{item.site}/{item.name}", server)
@@ -96,8 +92,7 @@ async def servers(
     result.sort(key=_first)
     page, next_cursor = _page(result, _first, request.after, request.limit)
     server_views = tuple(
-        server if isinstance(server, base.ServerView) else _view_with_machine_facts(ctx, server)
-        for _, server in page
+        server if isinstance(server, base.ServerView) else _view_with_machine_facts(ctx, server) for _, server in page
     )
     sites = ctx.state.document.sites
     labels = {
@@ -186,7 +181,9 @@ def _role_state_and_reason(place: _ServerEntry, problem: messages.RoleAck | None
 def _condition(
     place: _ServerEntry, role: names.RoleName, scheduled: Mapping[names.RoleName, bool] | None
 ) -> conditions.Condition:
-    """Return the condition of a role. `scheduled` is the result of `health.roles_changed_by_awaited` if its server waits."""
+    """Return the condition of a role. `scheduled` is the result of `health.roles_changed_by_awaited` if its server
+    waits.
+    """
     server = place.condition
     if scheduled is not None and role not in scheduled:  # the awaited revision adds the role
         return server._replace(health=conditions.UNKNOWN)
@@ -206,9 +203,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     `NotFoundError` for an unknown application.
     """
     tracks.context_for_application(ctx, request.application)
-    uses: dict[tuple[str, ...], usage.RoleUsage] = {
-        (use.server, use.role): use for use in await usage.role_usages(ctx)
-    }
+    uses: dict[tuple[str, ...], usage.RoleUsage] = {(use.server, use.role): use for use in await usage.role_usages(ctx)}
     await health.load_revisions(ctx)
     await placement_index.refresh_index(ctx)
     places = _server_entries(ctx, caller, request)
@@ -219,16 +214,12 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
         else:
             for row in _role_rows(ctx, place, request.type):
                 counts[row.type][row.state] += 1
-    rows = (
-        row for place in _from_cursor(places, request.after) for row in _role_rows(ctx, place, request.type)
-    )
+    rows = (row for place in _from_cursor(places, request.after) for row in _role_rows(ctx, place, request.type))
     page, next_cursor = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(by_state) for kind, by_state in sorted(counts.items())}
     total = sum(number for by_state in counted.values() for number in by_state.values())
     matching = (
-        _role_key(row)[1:]
-        for place in (places if uses else ())
-        for row in _role_rows(ctx, place, request.type)
+        _role_key(row)[1:] for place in (places if uses else ()) for row in _role_rows(ctx, place, request.type)
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
@@ -273,9 +264,7 @@ def _with_failed_run(ctx: context.RequestContext, row: views.RoleRow) -> views.R
     if row.type not in references.JOBS:
         return row
     failed_run = ctx.component(job_table.JobReportTable).failed_run(row.server, row.role)
-    return msgspec.structs.replace(
-        row, failed_run=failed_run, health=conditions.FAILED if failed_run else row.health
-    )
+    return msgspec.structs.replace(row, failed_run=failed_run, health=conditions.FAILED if failed_run else row.health)
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.RoleUsage | None) -> views.RoleRow:
@@ -343,9 +332,7 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
         if _reported_problems(place) or place.only is not None:
             counts.update(row.state for row in _worker_rows(ctx, place))
         else:
-            counts[_role_state_and_reason(place, None)[0]] += len(
-                placement_index.for_server(ctx, place.server).nodes
-            )
+            counts[_role_state_and_reason(place, None)[0]] += len(placement_index.for_server(ctx, place.server).nodes)
     rows = (row for place in _from_cursor(places, request.after) for row in _worker_rows(ctx, place))
     page, next_cursor = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
@@ -379,9 +366,7 @@ def _from_cursor(places: Sequence[_ServerEntry], after: str) -> Iterable[_Server
     """
     if not after:
         return places
-    return places[
-        bisect.bisect_left(places, _parse_cursor(after)[:2], key=lambda place: (place.site, place.server)) :
-    ]
+    return places[bisect.bisect_left(places, _parse_cursor(after)[:2], key=lambda place: (place.site, place.server)) :]
 
 
 def _parse_cursor(after: str) -> _Key:
@@ -405,9 +390,7 @@ def _paged(
 # --- deviations -------------------------------------------------------------------------------------------------------
 
 
-async def state(
-    ctx: context.RequestContext, _caller: context.Caller, request: views.State
-) -> views.StateView:
+async def state(ctx: context.RequestContext, _caller: context.Caller, request: views.State) -> views.StateView:
     """List the deviations from the document, by site and server. An empty list means that the system is healthy."""
     observed = ctx.convergence
     deviating = sorted(

@@ -47,13 +47,9 @@ async def reconcile(ctx: context.RequestContext) -> float:
     connections = {
         server: (ack.epoch.boot, tuple(facts.links))
         for server in observed.targets
-        if (facts := observed.facts[server]).links
-        and (ack := facts.ack)
-        and ack.speaks >= operations.MACHINE.since
+        if (facts := observed.facts[server]).links and (ack := facts.ack) and ack.speaks >= operations.MACHINE.since
     }
-    due = list(
-        itertools.islice((one for one in connections if table.is_due(one, connections[one], now)), AT_ONCE)
-    )
+    due = list(itertools.islice((one for one in connections if table.is_due(one, connections[one], now)), AT_ONCE))
     if due:
         sizes = collections.Counter(item.site for item in observed.targets.values())
         sites = {server: observed.targets[server].site for server in due}
@@ -83,9 +79,7 @@ async def refresh(
     times: dict[names.ServerId, tuple[float, float]] = {}
     targets = {server: (server, None) for server in servers}
     responses = await ctx.servers.call_each(operations.MACHINE, targets, within_s, times)
-    received = {
-        server: one for server, one in responses.items() if not isinstance(one, server_requests.Failure)
-    }
+    received = {server: one for server, one in responses.items() if not isinstance(one, server_requests.Failure)}
     table = ctx.component(machine_table.MachineFactsTable)
     low_before, to_wall = set(table.low), ctx.clock.wall() - ctx.clock.monotonic()
     for server, facts in received.items():

@@ -51,9 +51,7 @@ async def list_events(
         matches.append(view)
     for server in name_lists.split(request.server):
         if not any(one.server == server for one in matches):
-            await revision_changes.require_known_server(
-                ctx, server, {one.version.revision for one in matches}
-            )
+            await revision_changes.require_known_server(ctx, server, {one.version.revision for one in matches})
     first = stored_log.batches[0][1][0].wall if stored_log.batches else 0.0
     return views.PastEventsView(
         tuple(reversed(matches)),
@@ -86,9 +84,7 @@ async def _filter_event(
     return event if event.kind != "revision" else _with_summary(event, changed)
 
 
-def _is_hold_event_relevant(
-    ctx: context.RequestContext, request: views.PastEvents, event: records.Event
-) -> bool:
+def _is_hold_event_relevant(ctx: context.RequestContext, request: views.PastEvents, event: records.Event) -> bool:
     """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
     whole system is always relevant.
     """

@@ -80,9 +80,7 @@ def _build_index(
     return every, {laid.server: laid for laid in every}
 
 
-def _index_server(
-    expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName
-) -> ServerLayout:
+def _index_server(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> ServerLayout:
     nodes = topology.nodes(expanded, server)
     roles = sorted((role.name, role.type, node.name) for node in nodes for role in node.roles)
     return ServerLayout(site, server, nodes, tuple(roles), collections.Counter(kind for _, kind, _ in roles))

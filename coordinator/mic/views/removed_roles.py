@@ -55,9 +55,7 @@ async def hosts(ctx: context.RequestContext, application: str) -> dict[names.Ser
     """
     result = {}
     for server, entry in list(ctx.convergence.targets.items()):
-        revision = (
-            pending.running_revision(ctx, server, application) if server in ctx.convergence.facts else 0
-        )
+        revision = pending.running_revision(ctx, server, application) if server in ctx.convergence.facts else 0
         removal = None if revision == ctx.state.version.revision else await _load_removal(ctx, revision)
         if removal is None or entry.name not in removal.identities:
             continue
@@ -136,7 +134,5 @@ def _rows_of_server(
                 template=running.document.roles[placed.name].like or "",
                 revision=str(version),
                 online=bool(facts.links),
-                **condition._replace(
-                    health=state if problem is None else role_states.health(problem)
-                )._asdict(),
+                **condition._replace(health=state if problem is None else role_states.health(problem))._asdict(),
             )

@@ -12,9 +12,7 @@ from coordinator.mic.views import status as views_status
 from coordinator.support import name_lists
 
 
-async def status(
-    ctx: context.RequestContext, caller: context.Caller, request: base.Status
-) -> base.StatusView:
+async def status(ctx: context.RequestContext, caller: context.Caller, request: base.Status) -> base.StatusView:
     """Return the status of the system, limited to the sites that the caller may see. Raises `NotFoundError` if the
     requested site does not exist or is hidden from the caller.
     """
@@ -41,18 +39,13 @@ async def status(
     )
 
 
-async def describe(
-    ctx: context.RequestContext, caller: context.Caller, request: base.Describe
-) -> base.Described:
+async def describe(ctx: context.RequestContext, caller: context.Caller, request: base.Describe) -> base.Described:
     """Describe one server. Raises `NotFoundError` if the server does not exist or belongs to a site that is hidden
     from the caller.
     """
     visible_sites = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
-    if (
-        visible_sites is not None
-        and topology.site_by_server(ctx.state.document).get(name) not in visible_sites
-    ):
+    if visible_sites is not None and topology.site_by_server(ctx.state.document).get(name) not in visible_sites:
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
     name = names.ServerName(described.server.server)  # the request may give the ID
@@ -60,9 +53,7 @@ async def describe(
 
     def with_failed_runs(roles: tuple[base.RoleView, ...]) -> tuple[base.RoleView, ...]:
         return tuple(
-            replace(role, failed_run=table.failed_run(name, role.role))
-            if role.type in references.JOBS
-            else role
+            replace(role, failed_run=table.failed_run(name, role.role)) if role.type in references.JOBS else role
             for role in roles
         )
 

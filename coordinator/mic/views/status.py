@@ -49,9 +49,7 @@ _WELL = str(convergence.Sync.CONVERGED)
 # --- rollouts -------------------------------------------------------------------------------------------------------
 
 
-async def rollout(
-    ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout
-) -> base.RolloutView:
+async def rollout(ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout) -> base.RolloutView:
     """Return the state of a rollout. For the active rollout, first wait until the coordinator's state has changed
     since the `index` in the request, for at most `wait_s` seconds. Raises `NotFoundError` if there is no such
     rollout.
@@ -74,15 +72,11 @@ def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
     observed = ctx.convergence
     for site, servers in sorted(by_site(ctx).items()):
         facts = [
-            observed.facts[server]
-            for server in servers
-            if not observed.expected.is_reached_by_staged_rollout(server)
+            observed.facts[server] for server in servers if not observed.expected.is_reached_by_staged_rollout(server)
         ]
         worst = min((item.sync for item in facts), key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
         ready = sum(item.sync is convergence.Sync.CONVERGED for item in facts)
-        yield base.SiteProgress(
-            site, str(worst), ready, sum(item.reachable for item in facts), asked=len(facts)
-        )
+        yield base.SiteProgress(site, str(worst), ready, sum(item.reachable for item in facts), asked=len(facts))
 
 
 def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.ServerId]]:
@@ -123,9 +117,7 @@ def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.Rol
         not_installed=_count_planned(ctx) if absent else 0,
         interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),
         left_waiting=restart_status.count_waiting_on_others(ctx) if blocking else 0,
-        waiting_for_window=_count_waiting_for_window(ctx)
-        if blocking and blocking[0].sync in {"held", "failed"}
-        else 0,
+        waiting_for_window=_count_waiting_for_window(ctx) if blocking and blocking[0].sync in {"held", "failed"} else 0,
     )
 
 
@@ -175,9 +167,7 @@ def _blocking_and_offline_servers(
         ):
             absent = unjoined if _is_planned(ctx, server) else offline
             (reachable if facts.reachable else absent).setdefault(facts.sync, []).append(server)
-    return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[
-        :NAMED
-    ]
+    return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[:NAMED]
 
 
 def _worst_servers(
@@ -223,17 +213,11 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
             tracks.timers_of(ctx, name)
             for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
         )
-        notes = (
-            (one.replica_notes.get(server, "") for one in timers)
-            if observed.is_waiting_for_window(server)
-            else ()
-        )
+        notes = (one.replica_notes.get(server, "") for one in timers) if observed.is_waiting_for_window(server) else ()
         owes = "; ".join(filter(None, notes))
     else:
         owes = restart_status.describe_for_server(ctx, server)
-    return "; ".join(
-        filter(None, (restart_status.with_release_name(ctx, server, observed.reason(server)), owes))
-    )
+    return "; ".join(filter(None, (restart_status.with_release_name(ctx, server, observed.reason(server)), owes)))
 
 
 def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:
@@ -274,8 +258,7 @@ def _without_canaries(ctx: context.RequestContext, active: base.RolloutView) -> 
     canaries = {
         entry.name: own.facts[server]
         for server, entry in own.targets.items()
-        if ahead.is_reached_by_staged_rollout(server)
-        and not own.expected.is_reached_by_staged_rollout(server)
+        if ahead.is_reached_by_staged_rollout(server) and not own.expected.is_reached_by_staged_rollout(server)
     }
     return msgspec.structs.replace(
         active,
@@ -380,9 +363,7 @@ def _sites_with_newer_revision(ctx: context.RequestContext) -> dict[str, int]:
     """Return the sites that keep a newer revision after a recovery, unless a rollout is already adopting it."""
     record = ctx.state.latest_rollout.in_progress
     signed = None if record is None else ctx.state.records.get(record.version.revision)
-    is_adopting = (
-        signed is not None and ctx.master.offers.offer_adopted_by_document(signed.digest) is not None
-    )
+    is_adopting = signed is not None and ctx.master.offers.offer_adopted_by_document(signed.digest) is not None
     return {} if is_adopting else ctx.master.newer_sites
 
 
@@ -407,12 +388,8 @@ def _count_servers_by_version(
 ) -> dict[str, int]:
     """Return the number of servers for each Tiercast version."""
     facts = ctx.convergence.facts
-    linked = (
-        facts[server] for site in wanted for server in sites[names.SiteName(site)] if facts[server].links
-    )
-    return dict(
-        sorted(collections.Counter(item.ack.program for item in linked if item.ack is not None).items())
-    )
+    linked = (facts[server] for site in wanted for server in sites[names.SiteName(site)] if facts[server].links)
+    return dict(sorted(collections.Counter(item.ack.program for item in linked if item.ack is not None).items()))
 
 
 def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:
@@ -423,8 +400,7 @@ def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -
     result = [
         server
         for server in observed.servers_with_warnings()
-        if observed.facts[server].sync is convergence.Sync.CONVERGED
-        and observed.targets[server].site in sites
+        if observed.facts[server].sync is convergence.Sync.CONVERGED and observed.targets[server].site in sites
     ]
     return sorted(result, key=lambda server: observed.targets[server].name)
 
@@ -460,15 +436,11 @@ def _site_view(
     counts = {str(sync): number for sync, number in counted.items()}
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
-        candidates = [
-            s for s in servers if not (request.not_converged and is_converged_without_warning(ctx, s))
-        ]
+        candidates = [s for s in servers if not (request.not_converged and is_converged_without_warning(ctx, s))]
         candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.targets[s].name))
         listed = budget.limit(candidates)
     download = (
-        ""
-        if worst is convergence.Sync.CONVERGED
-        else usage.download_progress_by_site(ctx, servers).get(site, "")
+        "" if worst is convergence.Sync.CONVERGED else usage.download_progress_by_site(ctx, servers).get(site, "")
     )
     offline = [server for server in servers if not observed.facts[server].links]
     owes = "; ".join(
@@ -496,14 +468,8 @@ def _site_view(
 def _describe_interrupted_servers(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
     """Name those of the servers that disconnected before they had reported the result of a revision."""
     observed = ctx.convergence
-    lost = sorted(
-        observed.targets[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST
-    )
-    return (
-        f"{wording.listing(lost)} disconnected while applying a revision, with an unknown result"
-        if lost
-        else ""
-    )
+    lost = sorted(observed.targets[one].name for one in servers if observed.facts[one].sync is convergence.Sync.LOST)
+    return f"{wording.listing(lost)} disconnected while applying a revision, with an unknown result" if lost else ""
 
 
 def is_converged_without_warning(ctx: context.RequestContext, server: names.ServerId) -> bool:
@@ -550,9 +516,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else since_s(ctx, server),
         roles=tuple(sorted(role.name for role in roles if role.enabled)),
         program="" if ack is None else ack.program,
-        old_workers={
-            one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())
-        },
+        old_workers={one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())},
         parent=_last_relay_name(ctx, facts.links),
         **health.server_condition(ctx, server)._asdict(),
         application_revisions={name: str(version) for name, version in later.items()} or msgspec.UNSET,
@@ -582,9 +546,7 @@ def _last_relay_name(ctx: context.RequestContext, links: Iterable[names.LinkId])
 # --- one server -----------------------------------------------------------------------------------------------------
 
 
-async def describe(
-    ctx: context.RequestContext, _caller: context.Caller, request: base.Describe
-) -> base.Described:
+async def describe(ctx: context.RequestContext, _caller: context.Caller, request: base.Describe) -> base.Described:
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     by_id = ctx.state.content.admissions.get(names.ServerId(request.server))  # as in `server expel ID`
     is_current = by_id is not None and by_id.content.state is not objects.AdmissionState.EXPELLED
@@ -633,9 +595,7 @@ async def _with_restart_counts(
     return tuple(
         replace(
             node,
-            roles=tuple(
-                replace(one, program=histories.summarize_history(known.get(one.role))) for one in node.roles
-            ),
+            roles=tuple(replace(one, program=histories.summarize_history(known.get(one.role))) for one in node.roles),
         )
         for node in nodes
     )
@@ -651,18 +611,14 @@ def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     )
 
 
-def _find_server_view(
-    ctx: context.RequestContext, name: names.ServerName
-) -> tuple[base.ServerView, names.ServerId]:
+def _find_server_view(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
     observed = ctx.convergence
     for server, target in observed.targets.items():
         if target.name == name:
             return server_view(ctx, server), server
     admission = membership.by_name(ctx.state.content).get(name)
     if admission is None:
-        raise errors.NotFoundError(
-            f"there is no server {name[:64]}", hint=_unknown_server_hint(ctx, name[:64])
-        )
+        raise errors.NotFoundError(f"there is no server {name[:64]}", hint=_unknown_server_hint(ctx, name[:64]))
     return unplaced.view(ctx, admission), admission.server_id
 
 

@@ -1,8 +1,8 @@
 """Lets a child detect that its configuration may be out of date. This module does no I/O.
 
-The coordinator periodically signs a heartbeat (`objects.CoordinatorHeartbeat`), which every tier relays. The heartbeat contains a
-counter and the serial numbers of the newest signed objects. A child can therefore detect a parent that withholds
-newer objects, or that withholds the coordinator heartbeat itself.
+The coordinator periodically signs a heartbeat (`objects.CoordinatorHeartbeat`), which every tier relays. The heartbeat
+contains a counter and the serial numbers of the newest signed objects. A child can therefore detect a parent that
+withholds newer objects, or that withholds the coordinator heartbeat itself.
 
 Invariant: a coordinator heartbeat counts only if its (generation, term, count) has increased, so a replay has no
 effect.
@@ -61,9 +61,7 @@ class StalenessTracker(msgspec.Struct):
         self.seen.record(fresh, raw)
         if fresh.order <= self.order:
             return False
-        self.is_live = (
-            self.received is not None and abs(fresh.wall - self.wall - (now - self.received)) < QUIET_S
-        )
+        self.is_live = self.received is not None and abs(fresh.wall - self.wall - (now - self.received)) < QUIET_S
         self.order, self.raw, self.received = fresh.order, raw, now
         self.spoken, self.wall = objects.SerialNumbers(fresh.target, fresh.trust), fresh.wall
         self.recovered = fresh.recovered
@@ -95,9 +93,7 @@ class StalenessTracker(msgspec.Struct):
         if self.received is None or not self.wall:
             return 0.0
         ahead_s = wall - self.coordinator_time(now)
-        return (
-            ahead_s if self.is_live else min(ahead_s, 0.0)
-        )  # an old heartbeat makes a correct clock seem ahead
+        return ahead_s if self.is_live else min(ahead_s, 0.0)  # an old heartbeat makes a correct clock seem ahead
 
     def compare(self, mine: objects.SerialNumbers, *, unserved: bool, now: float) -> None:
         """Record whether the coordinator's heartbeat announces newer signed objects than this child has received.

@@ -38,9 +38,7 @@ class DialledPeer(msgspec.Struct, frozen=True):
     proof: events.PeerAuthInfo
 
 
-def hello(
-    me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.AckState | None
-) -> messages.Hello:
+def hello(me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.AckState | None) -> messages.Hello:
     """Build the first frame that a child sends to a parent. The frame uses the oldest protocol version, because the
     parent's version is not known yet.
     """
@@ -73,9 +71,7 @@ def hello(
     return msgspec.structs.replace(hello, ack=brief)
 
 
-def rejection_reason(
-    me: ChildIdentity, keyring: signing.Keyring, dialled: DialledPeer, frame: messages.Welcome
-) -> str:
+def rejection_reason(me: ChildIdentity, keyring: signing.Keyring, dialled: DialledPeer, frame: messages.Welcome) -> str:
     """Verify a parent's welcome frame. Return the reason to reject the parent, or an empty string if it is the
     expected parent.
     """

@@ -150,11 +150,7 @@ def check_target_is_newer(new: mirror.SignedTarget, held: mirror.SignedTarget) -
     serial, known = new.content.serial, held.content.serial
     if serial <= known:
         conflict = serial == known and new.raw != held.raw
-        return (
-            ("two different targets have the same serial number", f"seq {serial.seq}")
-            if conflict
-            else ("", "")
-        )
+        return ("two different targets have the same serial number", f"seq {serial.seq}") if conflict else ("", "")
     version, before = new.content.version, held.content.version
     if version < before:
         return OUTDATED, f"offered {version}, accepted {before}"

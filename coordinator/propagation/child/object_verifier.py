@@ -55,9 +55,7 @@ class ContentStored(msgspec.Struct, frozen=True):
 
 _CHANGED = ContentStored()
 
-Output = (
-    events.Send | events.Store | events.Validate | events.Accepted | events.LogEntry | Refused | ContentStored
-)
+Output = events.Send | events.Store | events.Validate | events.Accepted | events.LogEntry | Refused | ContentStored
 
 Check = Callable[[bytes], Refusal | None]
 """A callback that validates a received document. It applies the same limits as the validation of an uploaded
@@ -117,7 +115,9 @@ class Verifier:
         self._staged: dict[str, tuple[mirror.AnySigned, ...]] = {}
         self._staged_body: tuple[names.Digest, bytes] | None = None
         self._frame = _NO_FRAME
-        """The digest, delta base and zstd frame of the most recently received document (see `Assembly.received_form`)."""
+        """The digest, delta base and zstd frame of the most recently received document (see
+        `Assembly.received_form`).
+        """
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
         """The target and revision record that are being stored by the fast path (`_store_directly`), if any."""
@@ -142,9 +142,7 @@ class Verifier:
         them any more.
         """
 
-    def enable_prefetch(
-        self, entitled: Callable[[], bool] = _always, server: names.ServerId | None = None
-    ) -> None:
+    def enable_prefetch(self, entitled: Callable[[], bool] = _always, server: names.ServerId | None = None) -> None:
         """Start prefetching the documents of the prepared revision and of the earlier revisions for the site of
         `server`, which defaults to `own`. Prefetching pauses while the callback `entitled` returns False.
         """
@@ -181,9 +179,7 @@ class Verifier:
 
     # --- objects ---------------------------------------------------------------------------------------------------
 
-    def on_offer(
-        self, link: names.LinkId, offer: messages.Offer, *, below: bool = False
-    ) -> tuple[Output, ...]:
+    def on_offer(self, link: names.LinkId, offer: messages.Offer, *, below: bool = False) -> tuple[Output, ...]:
         """Handle an offer of signed objects. The offer comes from the parent or, if `below` is set, from a child
         that has newer objects.
 
@@ -284,11 +280,7 @@ class Verifier:
         if self._own is not None and signed.content.server_id != self._own:
             return ()
         current = self.content.admissions.get(signed.content.server_id)
-        if (
-            current is not None
-            and current.content.serial == signed.content.serial
-            and current.raw != signed.raw
-        ):
+        if current is not None and current.content.serial == signed.content.serial and current.raw != signed.raw:
             return self._complaints.add(
                 "two different membership records have the same serial number", link, signed.content.server_id
             )
@@ -303,9 +295,7 @@ class Verifier:
             self._pending_target = None
         new, current = signed.content, self._newest_target()
         if self._floor is not names.NO_VERSION and new.version < self._floor:
-            return self._complaints.add(
-                next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}"
-            )
+            return self._complaints.add(next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}")
         # A worker process whose roles have moved to a waiting application gets that application's older target.
         may_move = self.led and current is not None and (new.applications or current.content.applications)
         is_moved = may_move and current is not None and new.serial < current.content.serial
@@ -390,13 +380,9 @@ class Verifier:
         self._ticket += 1
         raws = {mirror.TARGET_KEY: signed.raw, mirror.RECORD_KEY: record.raw}
         frame = b"" if body is chunk.data else chunk.data
-        return events.Store(
-            self._ticket, raws, (digest, body), cache.digests, frame, chunk.base, self.patient
-        )
+        return events.Store(self._ticket, raws, (digest, body), cache.digests, frame, chunk.base, self.patient)
 
-    def _accept_directly(
-        self, signed: mirror.SignedTarget, record: mirror.SignedRecord
-    ) -> tuple[Output, ...]:
+    def _accept_directly(self, signed: mirror.SignedTarget, record: mirror.SignedRecord) -> tuple[Output, ...]:
         """Accept the revision that the fast path (`_store_directly`) has stored."""
         before, digest = self.content, record.content.digest
         body = self.bodies.get(digest)
@@ -428,8 +414,7 @@ class Verifier:
                 wanted,
                 Refusal(
                     "too_large",
-                    f"the document is too large: {record.content.size_bytes} bytes (limit "
-                    f"{limits.DOCUMENT_BYTES})",
+                    f"the document is too large: {record.content.size_bytes} bytes (limit {limits.DOCUMENT_BYTES})",
                 ),
             )
         unconfirmed = target.unconfirmed
@@ -448,9 +433,7 @@ class Verifier:
     def on_chunk(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
         prefetch_outputs = [
-            output
-            for one in self._prefetches.in_progress()
-            for output in self._add_prefetched_chunk(one, chunk)
+            output for one in self._prefetches.in_progress() for output in self._add_prefetched_chunk(one, chunk)
         ]
         return (*prefetch_outputs, *self._add_chunk(link, chunk), *self._next_outputs())
 
@@ -491,9 +474,7 @@ class Verifier:
         self._prefetches.unstored[wanted.previous.digest] = body, b""
         return ()
 
-    def _take(
-        self, wanted: next_target.PendingTarget, record: mirror.SignedRecord, body: bytes
-    ) -> Sequence[Output]:
+    def _take(self, wanted: next_target.PendingTarget, record: mirror.SignedRecord, body: bytes) -> Sequence[Output]:
         digest, self._runs = wanted.digest, wanted.runs
         if self.content.digest != digest:
             refusal = self._check(body)
@@ -528,9 +509,7 @@ class Verifier:
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
-    def _add_prefetched_chunk(
-        self, download: prepared_body.Prefetch, chunk: messages.Chunk
-    ) -> Sequence[Output]:
+    def _add_prefetched_chunk(self, download: prepared_body.Prefetch, chunk: messages.Chunk) -> Sequence[Output]:
         body = download.add_chunk(chunk, self.bodies.get(chunk.base) if chunk.base else None)
         if body is None:
             return ()
@@ -626,13 +605,12 @@ class Verifier:
         assert body is not None
         return (_CHANGED, events.Accepted(version, digest, body), *self._next_outputs())
 
-    def _discard_unstored_batch(
-        self, batch: tuple[mirror.AnySigned, ...], refusal: Refusal
-    ) -> tuple[Output, ...]:
+    def _discard_unstored_batch(self, batch: tuple[mirror.AnySigned, ...], refusal: Refusal) -> tuple[Output, ...]:
         """Discard a batch of objects that could not be written to disk. The objects are requested again later, when
         the disk may have free space.
         """
-        # the body may also be the prepared one, which `_evict_unused` keeps in memory: it must be stored with the next batch
+        # the body may also be the prepared one, which `_evict_unused` keeps in memory: it must be stored with the next
+        # batch
         self.bodies.retain(frozenset(self.bodies.digests) - {self._storing_body})
         self._evict_unused(self.content.digest, self.content.digest)
         self._beats_without_room = 0

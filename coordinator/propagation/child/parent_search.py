@@ -215,11 +215,7 @@ class Search:
                 self.parents[self._next % len(self.parents)], now
             )
             return (self._dial(self.main),)
-        if (
-            self.candidate is not None
-            or self.main.phase is not AttemptPhase.LINKED
-            or now < self._candidate_at
-        ):
+        if self.candidate is not None or self.main.phase is not AttemptPhase.LINKED or now < self._candidate_at:
             return ()
         return self._seek_candidate(self.main, now, stale=stale, quiet=quiet, relays_only=relays_only)
 
@@ -234,9 +230,7 @@ class Search:
             better = self._next_alternative(main)
         if not better:
             return ()
-        is_lasting = (
-            asking and relays_only and self._tried >= len(better)
-        ) or self.cut_off_parents.issuperset(better)
+        is_lasting = (asking and relays_only and self._tried >= len(better)) or self.cut_off_parents.issuperset(better)
         self._candidate_at = now + (limits.FRESH_S if is_lasting else limits.PREFERRED_PARENT_RETRY_S)
         self.candidate = self._attempt(better[self._tried % len(better)], now)
         self.candidate.newer_only = asking

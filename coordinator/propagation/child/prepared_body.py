@@ -66,7 +66,9 @@ class PrepareStatus(msgspec.Struct, frozen=True):
     progress: str = ""
     """How far the download of the revision's artifacts has come."""
     downloading: Mapping[str, str] = {}
-    """The `progress` of each application that lacks an artifact. The roles of all other applications have been checked."""
+    """The `progress` of each application that lacks an artifact. The roles of all other applications have
+    been checked.
+    """
 
     @property
     def problems(self) -> tuple[Problem, ...]:

@@ -39,9 +39,7 @@ class ParentList:
         """The server agents on the machines of the configured parents. The child asks these agents for the
         addresses of other parents, but never uses them as its parent.
         """
-        self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys(
-            (*given, *self.referrers), ()
-        )
+        self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys((*given, *self.referrers), ())
 
     @property
     def parents(self) -> tuple[events.Parent, ...]:

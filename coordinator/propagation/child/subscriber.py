@@ -164,9 +164,7 @@ class Subscriber:
         self._search.set_parents(parents, now, self._referrals.referrers if unplaced else ())
         return self._seek_parent(now)
 
-    def set_stream_parents(
-        self, relays: tuple[events.Parent, ...], coordinators: tuple[events.Parent, ...]
-    ) -> None:
+    def set_stream_parents(self, relays: tuple[events.Parent, ...], coordinators: tuple[events.Parent, ...]) -> None:
         """Tell a server which of its parents are the relays of its site, and which are coordinators."""
         self._search.relays, self._coordinators = relays, coordinators
 
@@ -279,9 +277,7 @@ class Subscriber:
         own_numbers, announced = self.verifier.content.numbers, self.freshness.spoken
         own = self.verifier.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
-        self.freshness.compare(
-            own_numbers, unserved=parked or self.verifier.has_rejected(announced.target), now=now
-        )
+        self.freshness.compare(own_numbers, unserved=parked or self.verifier.has_rejected(announced.target), now=now)
         if (main := self._search.current_attempt) is not None:
             outputs += self._send_heartbeat(main, now, limits.HEARTBEAT_S - PHASE_S if is_reply else 0.0)
         outputs += self._seek_parent(now)
@@ -358,11 +354,7 @@ class Subscriber:
         if attempt is None:
             self.verifier.on_disconnect(link)
             return ()
-        if (
-            attempt.phase is _Phase.GREETING
-            and attempt.proof.key
-            and not (self.turned_away or attempt.referrals_only)
-        ):
+        if attempt.phase is _Phase.GREETING and attempt.proof.key and not (self.turned_away or attempt.referrals_only):
             self.turned_away = f"{attempt.parent.address}:{attempt.parent.port}: {UNGREETED}"
         return (*self._on_connection_lost(attempt, reason, now), *self._seek_parent(now))
 
@@ -403,18 +395,14 @@ class Subscriber:
             case _:
                 return ()
 
-    def _on_handshake_frame(
-        self, attempt: _Attempt, frame: messages.AnyFrame, now: float
-    ) -> tuple[Output, ...]:
+    def _on_handshake_frame(self, attempt: _Attempt, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         match frame:
             case messages.Welcome():
                 return self._on_welcome(attempt, frame, now)
             case messages.Bye():
                 return self._on_bye(attempt, frame, now)
             case _:
-                return self._drop(
-                    attempt, f"received a {type(frame).__name__.lower()} frame before the welcome", now
-                )
+                return self._drop(attempt, f"received a {type(frame).__name__.lower()} frame before the welcome", now)
 
     def _on_bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
         if frame.reason == seniority.REJECTED and attempt.peer not in self.verifier.keyring.revoked:
@@ -427,9 +415,7 @@ class Subscriber:
         return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek_parent(now))
 
     def _accept_referrals(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
-        trusted = (
-            self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.verifier.keyring.revoked
-        )
+        trusted = self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.verifier.keyring.revoked
         if trusted and self._referrals.update(attempt.parent, addresses):
             self._search.on_referral(self._referrals.parents)
 
@@ -439,9 +425,7 @@ class Subscriber:
         if problem:
             note = events.LogEntry(events.Severity.WARNING, "rejected a parent", {"detail": problem})
             return (note, *self._drop(attempt, problem, now), *self._seek_parent(now))
-        if (
-            self._unplaced
-        ):  # an assigned server needs no referrals, because it gets the document from this parent
+        if self._unplaced:  # an assigned server needs no referrals, because it gets the document from this parent
             self._accept_referrals(attempt, frame.referrals)
         if attempt.referrals_only:
             return (
@@ -544,7 +528,5 @@ class Subscriber:
             if previous_error == self._freshness_error:
                 return ()  # log it only once, because every heartbeat repeats the same object
             note = {"detail": self._freshness_error}
-            return (
-                events.LogEntry(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),
-            )
+            return (events.LogEntry(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),)
         return (HeartbeatReceived(raw),) if newer else ()

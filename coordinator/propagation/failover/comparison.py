@@ -73,9 +73,7 @@ def evaluate_regressed_holder(
         if instance == record.holder:
             continue
         instance_state, is_listed = others.get(instance), instance in record.synced
-        verdict = (
-            Verdict.PENDING if instance_state is None else _compare(own, instance_state, is_listed=is_listed)
-        )
+        verdict = Verdict.PENDING if instance_state is None else _compare(own, instance_state, is_listed=is_listed)
         if verdict is Verdict.PENDING and waited_s >= WAIT_S:
             is_doubtful = is_listed and (instance_state is not None or own.setback_s > SLIGHT_S)
             verdict = Verdict.OUTDATED if is_doubtful else Verdict.CURRENT

@@ -78,9 +78,7 @@ class Coordinator:
         for name in contests.keys() - self.participants.keys():
             vote = records.Vote(records.Record(name))
             self.participants[name] = voting.Participant(records.COORDINATOR, self._run, vote, now)
-        owners = {
-            instance: name for name, owner in self.participants.items() for instance in owner.record.instances
-        }
+        owners = {instance: name for name, owner in self.participants.items() for instance in owner.record.instances}
         resting = self.resting if fleet == self._fleet else {}
         self._fleet = msgspec.structs.replace(fleet, can_vote=dict(fleet.can_vote))
         self.sets_of, self.resting = {}, {}
@@ -107,9 +105,7 @@ class Coordinator:
         decisions = tuple(older.to_legacy_decisions(report, server, states, last_stamp) for report in reports)
         return Message(reports, decisions, 0.0 if last_stamp is None else last_stamp[1])
 
-    def receive(
-        self, server: names.ServerName, boot: int, sent: Message, answer: activity.Answer, now: float
-    ) -> None:
+    def receive(self, server: names.ServerName, boot: int, sent: Message, answer: activity.Answer, now: float) -> None:
         """Handle a server's response to the failover message `sent`."""
         for name in self.sets_of.get(server, ()):
             if self.resting.pop(name, None) is not None:
@@ -142,12 +138,8 @@ class Coordinator:
     ) -> set[names.ServerName]:
         contacts = {contact.server for contact in record.settings.contacts}
         if not record.instances:  # the servers of a dissolved set are notified once
-            return {
-                server for server in contacts if (server, record.name, record.version) not in self._informed
-            }
-        candidates = (
-            () if standby_group is None else electorate.voter_candidates(standby_group, record, fleet)
-        )
+            return {server for server in contacts if (server, record.name, record.version) not in self._informed}
+        candidates = () if standby_group is None else electorate.voter_candidates(standby_group, record, fleet)
         return {*contacts, *candidates, *(instance.server for instance in record.instances)}
 
 
@@ -168,9 +160,7 @@ def _advance_vote(
         server: fleet.contacts[server].server_id for server in servers if server in fleet.contacts
     }
     settings = _unshared(electorate.settings(standby_group, participant, fleet, now), record, owners)
-    dead = frozenset(
-        instance.server for instance in record.instances if instance.server not in fleet.contacts
-    )
+    dead = frozenset(instance.server for instance in record.instances if instance.server not in fleet.contacts)
     incumbents = () if standby_group is None else standby_group.incumbents
     intent = succession.Intent(settings, requested.request, dead, requested.retry, incumbents)
     electorate.tick(participant, intent, fleet, now)
@@ -199,9 +189,7 @@ def _unshared(
     An instance joins a set only after its former set has released it, so that two sets never control the same
     instance.
     """
-    free = tuple(
-        member for member in settings.members if owners.get(member.instance, record.name) == record.name
-    )
+    free = tuple(member for member in settings.members if owners.get(member.instance, record.name) == record.name)
     if len(free) == len(settings.members):
         return settings
     return msgspec.structs.replace(settings, members=free) if free and record.holder is not None else None

@@ -71,11 +71,7 @@ def restore_markers(new: records.Record, vote: records.Vote) -> records.Record:
     markers. That happens whenever a participant of release 0.3.0 proposes or forwards a record.
     """
     old, proposal = vote.record, vote.proposal
-    if (
-        proposal is not None
-        and proposal.copies is not None
-        and replace(proposal, copies=None, motive="") == new
-    ):
+    if proposal is not None and proposal.copies is not None and replace(proposal, copies=None, motive="") == new:
         return proposal
     if new.copies is not None or not old.copies or new.holder is None:
         return new

@@ -44,18 +44,12 @@ def pending(
         if is_member or _standby_membership_kind(before) == _standby_membership_kind(after):
             continue
         if after is None and instance not in {holder, record.successor}:
-            if (
-                record.started or instance not in record.synced
-            ):  # otherwise, it is the new holder's only fallback
+            if record.started or instance not in record.synced:  # otherwise, it is the new holder's only fallback
                 continue
             return RevisionPrerequisite(successors)
         if holder not in successors or record.successor is not None:
             return RevisionPrerequisite(successors)
-        if (
-            instance == holder
-            and _standby_membership_kind(after) == "plain"
-            and not _is_irreplaceable(record)
-        ):
+        if instance == holder and _standby_membership_kind(after) == "plain" and not _is_irreplaceable(record):
             return RevisionPrerequisite(successors, is_last=True)
     return None
 
@@ -74,13 +68,7 @@ def changes_data_directory(before: expansion.PlacedRole | None, after: expansion
 def _standby_membership_kind(placed: expansion.PlacedRole | None) -> str:
     if placed is None:
         return "absent"
-    return (
-        "plain"
-        if "standby" not in placed.params
-        else standby.identity_of(placed)
-        if placed.lease
-        else "alone"
-    )
+    return "plain" if "standby" not in placed.params else standby.identity_of(placed) if placed.lease else "alone"
 
 
 def _is_irreplaceable(record: records.Record) -> bool:

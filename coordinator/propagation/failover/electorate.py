@@ -10,7 +10,8 @@ The servers of a site vote if all of these conditions hold:
 If the number of voting servers is even, the coordinator votes too. If any condition does not hold, the coordinator
 decides alone.
 
-The members, their addresses and the lease follow the revisions that the servers report, which can differ from the active document.
+The members, their addresses and the lease follow the revisions that the servers report, which can differ from the
+active document.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -57,11 +58,7 @@ def voter_candidates(
         for server in (*known, *on_site):
             if len(servers) >= SERVERS:
                 break
-            if (
-                server in fleet.contacts
-                and fleet.can_vote.get(server, True)
-                and standby_group.may_vote(server)
-            ):
+            if server in fleet.contacts and fleet.can_vote.get(server, True) and standby_group.may_vote(server):
                 servers[server] = None
     return tuple(servers)
 
@@ -69,8 +66,8 @@ def voter_candidates(
 def settings(
     standby_group: standby.StandbyGroup | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> records.Settings:
-    """Return the settings that a failover set should have, given its definition in the document (`standby_group`). If the
-    set is being dissolved, `standby_group` is None or has only one instance.
+    """Return the settings that a failover set should have, given its definition in the document (`standby_group`). If
+    the set is being dissolved, `standby_group` is None or has only one instance.
     """
     record = coordinator.record
     old = record.settings
@@ -83,20 +80,14 @@ def settings(
         else ()
     )
     lingering = (
-        one
-        for one in _removed_but_running_members(listed, coordinator, fleet, now)
-        if one.instance not in released
+        one for one in _removed_but_running_members(listed, coordinator, fleet, now) if one.instance not in released
     )
     wanted = (*listed, *lingering)
     if len(wanted) < 2:
         remaining = old.members if standby_group is None else listed
         servers = tuple(member.instance.server for member in remaining)
         alone = records.Settings(remaining, _contacts(servers, record, fleet))
-        return (
-            records.Settings((), old.contacts)
-            if _can_remove_set(standby_group, coordinator, fleet, now)
-            else alone
-        )
+        return records.Settings((), old.contacts) if _can_remove_set(standby_group, coordinator, fleet, now) else alone
     if standby_group is None or len(listed) < 2:
         sites = (site for site, servers in fleet.by_site.items() if wanted[0].instance.server in servers)
         site = next(sites, None) if record.is_voted_by_site_servers else None
@@ -134,9 +125,7 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
     coordinator.tick(now, intent)
 
 
-def coordinator_dependency_reason(
-    standby_group: standby.StandbyGroup, record: records.Record, fleet: Fleet
-) -> str:
+def coordinator_dependency_reason(standby_group: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
     """Return why a failover set depends on the coordinator, or an empty string if it does not.
 
     In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
@@ -145,11 +134,7 @@ def coordinator_dependency_reason(
     if record.is_voted_by_site_servers or not standby_group.lease_s:
         return ""
     older = sorted(
-        {
-            instance.server
-            for instance in standby_group.instances
-            if not fleet.can_vote.get(instance.server, True)
-        }
+        {instance.server for instance in standby_group.instances if not fleet.can_vote.get(instance.server, True)}
     )
     if older:
         return f"an older release of Tiercast runs on {wording.listing(older)}"
@@ -165,16 +150,12 @@ def members(standby_group: standby.StandbyGroup) -> tuple[records.Member, ...]:
     result = []
     for instance in standby_group.instances:
         placed_server = standby_group.homes.get(instance.role, instance.server)
-        moves_to = (
-            None if placed_server == instance.server else standby.Instance(placed_server, instance.role)
-        )
+        moves_to = None if placed_server == instance.server else standby.Instance(placed_server, instance.role)
         result.append(records.Member(instance, standby_group.addresses[instance], moves_to))
     return tuple(result)
 
 
-def _at_running_address(
-    member: records.Member, record: records.Record, seen: succession.Seen | None
-) -> records.Member:
+def _at_running_address(member: records.Member, record: records.Record, seen: succession.Seen | None) -> records.Member:
     """Return a member with the address that it has in its server's revision, as far as that is known."""
     address = (record.member(member.instance) or member).address if seen is None else seen.told.address
     return msgspec.structs.replace(member, address=address or member.address)
@@ -254,9 +235,7 @@ def _voters(
     if record.holder is None:
         return old
     is_local = record.holder.server == coordinator.me
-    holder_report = (
-        coordinator.report(now) if is_local else coordinator.recent_report(record.holder.server, now)
-    )
+    holder_report = coordinator.report(now) if is_local else coordinator.recent_report(record.holder.server, now)
     if holder_report is None or record.holder.server in holder_report.departed:
         return old
     if (
@@ -299,14 +278,12 @@ def _can_remove_set(
         return seen.told.placement == activity.ABSENT and seen.told.mode == activity.STOPPED
     if not seen.current or seen.lease_left_s != records.INDEFINITE:
         return False
-    return standby_group is None or (
-        record.holder in standby_group.instances and seen.told.mode == activity.ACTIVE
-    )
+    return standby_group is None or (record.holder in standby_group.instances and seen.told.mode == activity.ACTIVE)
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
-    """Return whether so many failover voters were revoked, replaced or downgraded that the remaining voters cannot form a
-    majority.
+    """Return whether so many failover voters were revoked, replaced or downgraded that the remaining voters cannot form
+    a majority.
 
     The result is False while any remaining voter is unreachable.
     """
@@ -315,10 +292,6 @@ def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float)
         voter
         for voter in voters
         if voter == records.COORDINATOR
-        or (
-            voter in fleet.contacts
-            and fleet.can_vote.get(voter, True)
-            and not coordinator.is_replaced_machine(voter)
-        )
+        or (voter in fleet.contacts and fleet.can_vote.get(voter, True) and not coordinator.is_replaced_machine(voter))
     ]
     return 2 * len(left) <= len(voters) and set(left) <= set(coordinator.reachable(now))

@@ -27,7 +27,9 @@ def wait_reason(record: records.Record, view: evidence.View, intent: evidence.In
     if holder not in view.seen or record.member(holder) is None:
         return f"{holder} is gone, and no reachable standby is known to be synced"
     if not view.seen[holder].has_data and view.mode(holder) != activity.ACTIVE:
-        return f"{holder} no longer has its data, and {record.failure or 'no reachable standby is known to have the data'}"
+        return (
+            f"{holder} no longer has its data, and {record.failure or 'no reachable standby is known to have the data'}"
+        )
     wanted = handovers.desired_successor(record, intent, view)
     if wanted is None:
         return ""
@@ -46,7 +48,10 @@ def loss_warning(record: records.Record, to: standby.Instance, view: evidence.Vi
     if to in view.seen and not view.seen[to].has_data:
         text = f"{to} does not have the group's data, and starts with whatever is on its disk, which may be nothing."
     elif holder is None or holder == to:
-        text = f"If another instance has been active since {to} was last synced or active, that instance's writes are lost."
+        text = (
+            f"If another instance has been active since {to} was last synced or active, that "
+            "instance's writes are lost."
+        )
     elif to in record.synced:
         text = f"{to} was synced recently, but the last writes that {holder} acknowledged may be lost."
     else:
@@ -54,9 +59,7 @@ def loss_warning(record: records.Record, to: standby.Instance, view: evidence.Vi
     text += f" The other instances become standbys of {to}, and their data is overwritten."
     if others:
         servers = wording.listing(dict.fromkeys(one.server for one in others))
-        text += (
-            f" If {servers} is unreachable but still running, two instances can be active at the same time."
-        )
+        text += f" If {servers} is unreachable but still running, two instances can be active at the same time."
     return text
 
 

@@ -95,9 +95,7 @@ def handover_obstacle(record: records.Record, wanted: standby.Instance, view: ev
     if holder is not None and holder.told.placement == activity.PLAIN:
         return f"{record.holder} still runs a revision in which it has no standby"
     if wanted not in record.synced or not seen.told.is_synced or not seen.has_data:
-        return f"{wanted} is not synced with {record.holder}" + (
-            f": {seen.told.detail}" if seen.told.detail else ""
-        )
+        return f"{wanted} is not synced with {record.holder}" + (f": {seen.told.detail}" if seen.told.detail else "")
     if seen.cut_off:
         return f"{wanted.server} has lost its connection to the server of {record.holder}"
     return ""
@@ -110,11 +108,7 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
     status, problem = view.seen[holder].told, takeover_obstacle(record, view)
     if not problem:
         cause = (
-            holders.CRASH
-            if status.crashed
-            else holders.REMOVAL
-            if record.member(holder) is None
-            else holders.FORCED
+            holders.CRASH if status.crashed else holders.REMOVAL if record.member(holder) is None else holders.FORCED
         )
         cause = record.motive or (holders.HANDOVER if record.verify else cause)
         # The report of a new machine does not show that the instance on the machine before it has stopped.
@@ -132,9 +126,7 @@ def finish(record: records.Record, view: evidence.View, _intent: evidence.Intent
         else f"the switchover to {successor} was abandoned, and {holder} was restarted: {problem}"
     )
     # The checks have failed, so no standby may take over until it has synced with the holder again.
-    restarted = holders.with_new_holder(
-        replace(record, synced=()), holder, holders.RESTART, alone=record.alone
-    )
+    restarted = holders.with_new_holder(replace(record, synced=()), holder, holders.RESTART, alone=record.alone)
     return replace(restarted, failure=failure)
 
 
@@ -142,9 +134,7 @@ def _unclean_stop_reason(holder_state: activity.InstanceReport) -> str:
     """Return why the lease holder did not stop cleanly. A crash after a planned stop does not count, because the
     program has not been ready since that stop.
     """
-    return holder_state.stop_problem or (
-        "it crashed" if holder_state.crashed and not holder_state.planned else ""
-    )
+    return holder_state.stop_problem or ("it crashed" if holder_state.crashed and not holder_state.planned else "")
 
 
 def takeover_obstacle(record: records.Record, view: evidence.View) -> str:

@@ -36,9 +36,7 @@ def force_holder(record: records.Record, to: standby.Instance) -> records.Record
     return replace(with_new_holder(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
 
 
-def with_first_holder(
-    record: records.Record, view: evidence.View, *, is_cautious: bool = False
-) -> records.Record:
+def with_first_holder(record: records.Record, view: evidence.View, *, is_cautious: bool = False) -> records.Record:
     """Return the record with the first lease holder of a set, or `record` itself if none can be chosen yet.
 
     If `is_cautious` is set, the previous revision may be unknown, so an instance is not preferred merely because it
@@ -52,9 +50,7 @@ def with_first_holder(
     return replace(chosen, former_lease_s=records.INDEFINITE) if is_active else chosen
 
 
-def with_new_holder(
-    record: records.Record, holder: standby.Instance, cause: str, *, alone: bool
-) -> records.Record:
+def with_new_holder(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
     """Return a copy of the failover record with a new lease holder.
 
     The record also lists the instances that may take over if the new holder fails to start:

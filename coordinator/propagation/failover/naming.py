@@ -74,8 +74,7 @@ class Names(msgspec.Struct, frozen=True):
             holder=self._translate_optional_instance(record.holder),
             synced=tuple(map(self.instance, record.synced)),
             successor=self._translate_optional_instance(record.successor),
-            copies=record.copies
-            and tuple(replace(one, instance=self.instance(one.instance)) for one in record.copies),
+            copies=record.copies and tuple(replace(one, instance=self.instance(one.instance)) for one in record.copies),
         )
 
     def view(self, view: evidence.View) -> evidence.View:

@@ -31,9 +31,7 @@ def to_legacy_decisions(
             result.append(activity.ModeDecision(instance.role, mode))
         elif heard is not None and own.backs == heard and not record.is_voted_by_site_servers:
             result.append(
-                activity.ModeDecision(
-                    instance.role, mode, "", 0.0 if lease_s == records.INDEFINITE else lease_s
-                )
+                activity.ModeDecision(instance.role, mode, "", 0.0 if lease_s == records.INDEFINITE else lease_s)
             )
         else:
             result.append(activity.ModeDecision(instance.role, ""))

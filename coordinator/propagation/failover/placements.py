@@ -27,9 +27,7 @@ def with_revision(
         return replace(told, mode=mode, placement=activity.PLAIN, revision=revision)
     return replace(
         told,
-        placement=activity.MEMBER
-        if placed.lease and standby.identity_of(placed) == name
-        else activity.OUTSIDE,
+        placement=activity.MEMBER if placed.lease and standby.identity_of(placed) == name else activity.OUTSIDE,
         lease_s=leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S),
         revision=revision,
         secrets=zlib.crc32(msgspec.json.encode(placed.params.get("secrets"), order="sorted")),
@@ -44,9 +42,7 @@ def with_departure(
     """
     if departure is None:
         return told
-    return (
-        replace(told, placement=activity.PLAIN) if departure.is_last else replace(told, heirs=departure.heirs)
-    )
+    return replace(told, placement=activity.PLAIN) if departure.is_last else replace(told, heirs=departure.heirs)
 
 
 def awaits_secret(follower: activity.InstanceReport, holder: activity.InstanceReport) -> bool:

@@ -25,8 +25,8 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
 
 
 def mark_missing_sync_commands(view: succession.View, expanded: expansion.Expanded) -> succession.View:
-    """Mark the instances whose roles have no `synced` command, which agents before release 0.5.0 do not report. The view
-    must use the roles' current names.
+    """Mark the instances whose roles have no `synced` command, which agents before release 0.5.0 do not report. The
+    view must use the roles' current names.
     """
     seen = dict(view.seen)
     for instance, one in view.seen.items():
@@ -73,9 +73,7 @@ def _why_inactive(holder: standby.Instance, seen: succession.Seen, waits: str) -
     return waits or f"{holder} {'has crashed' if seen.told.crashed else 'is not running'}"
 
 
-def _why_no_standby_can_take_over(
-    record: records.Record, view: succession.View, holder: standby.Instance
-) -> str:
+def _why_no_standby_can_take_over(record: records.Record, view: succession.View, holder: standby.Instance) -> str:
     """Return why no standby could replace the active instance, or an empty string if one could."""
     problems = [_standby_problem(record, view, one) for one in record.instances if one != holder]
     if all(problems):

@@ -34,9 +34,7 @@ def provisional_record(standby_group: standby.StandbyGroup, former: records.Reco
     """Return the record with which a server takes part in a set that the coordinator has not announced. The record
     names no holder, and any record that the voters have agreed on replaces it.
     """
-    settings = records.Settings(
-        electorate.members(standby_group), lease_s=standby_group.lease_s or records.INDEFINITE
-    )
+    settings = records.Settings(electorate.members(standby_group), lease_s=standby_group.lease_s or records.INDEFINITE)
     return replace(former or records.Record(standby_group.name), settings=settings)
 
 
@@ -49,9 +47,7 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
     if record.holder is None:
         if is_alone and record.name in site.contests:
             _bootstrap(participant, now)
-    elif (
-        record.holder.server == participant.me and record.is_voted_by_site_servers and intent.settings is None
-    ):
+    elif record.holder.server == participant.me and record.is_voted_by_site_servers and intent.settings is None:
         has_departed = any(server in record.settings.voters for server in participant.departing_servers)
         if is_alone or has_departed:
             intent = replace(intent, settings=_settings(participant, site, now))
@@ -60,9 +56,7 @@ def tick(participant: voting.Participant, site: Site, intent: succession.Intent,
     participant.tick(now, intent)
 
 
-def unidentified_contacts(
-    participant: voting.Participant, site: Site, now: float
-) -> Iterator[records.Contact]:
+def unidentified_contacts(participant: voting.Participant, site: Site, now: float) -> Iterator[records.Contact]:
     """Yield the servers that this server must poll at their addresses, because the record lacks their ids."""
     record = participant.record
     standby_group = site.contests.get(record.name)
@@ -121,26 +115,18 @@ def _may_become_only_voter(participant: voting.Participant, site: Site, now: flo
     servers of all instances must therefore have the same record, and must have lost the coordinator too.
     """
     record, standby_group = participant.record, site.contests.get(participant.record.name)
-    if (
-        record.is_voted_by_site_servers
-        or record.settings.lease_s != records.INDEFINITE
-        or standby_group is None
-    ):
+    if record.is_voted_by_site_servers or record.settings.lease_s != records.INDEFINITE or standby_group is None:
         return False
     holder, instances = record.holder, set(record.instances)
     if holder is None or holder.server != participant.me or record.successor is not None:
         return False
-    reports = [
-        participant.recent_report(one.server, now) for one in instances if one.server != participant.me
-    ]
+    reports = [participant.recent_report(one.server, now) for one in instances if one.server != participant.me]
     return (
         bool(standby_group.lease_s and reports and record.started)
         and instances <= set(standby_group.instances)
         and participant.view(now).mode(holder) == activity.ACTIVE
         and all(
-            one is not None
-            and one.vote.record.version == record.version
-            and records.COORDINATOR not in one.hears
+            one is not None and one.vote.record.version == record.version and records.COORDINATOR not in one.hears
             for one in reports
         )
     )

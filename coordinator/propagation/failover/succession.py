@@ -85,9 +85,7 @@ def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> 
             return replace(record, settings=settings, terms=record.terms + 1, synced=incumbents)
     if intent.request is not None and intent.request.force:
         # The new era outranks a holder that the site may have chosen while it was offline.
-        return replace(
-            holders.force_holder(record, intent.request.to), alone=True, era=(record.era[0] + 1, "")
-        )
+        return replace(holders.force_holder(record, intent.request.to), alone=True, era=(record.era[0] + 1, ""))
     return holders.with_first_holder(record, view)
 
 
@@ -187,14 +185,10 @@ def _apply_settings(record: records.Record, view: View, intent: Intent) -> recor
     if new is None or new == old:
         return None
     if not new.members:
-        return records.Record(
-            record.name, record.era, record.serial, new, record.terms + 1, fence=record.fence
-        )
+        return records.Record(record.name, record.era, record.serial, new, record.terms + 1, fence=record.fence)
     if (new.members, new.contacts) != (old.members, old.contacts):
         failure = record.failure if new.members == old.members else ""
-        return replace(
-            record, settings=replace(old, members=new.members, contacts=new.contacts), failure=failure
-        )
+        return replace(record, settings=replace(old, members=new.members, contacts=new.contacts), failure=failure)
     if not has_lease:
         return None
     longest_s = max(old.lease_s, record.former_lease_s)

@@ -114,7 +114,9 @@ class Participant:
         self._until_s = 0.0
         """When the lease expires, if the holder runs on this server."""
         self._held_lease_s = records.INDEFINITE
-        """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have granted it."""
+        """The length of the lease that ends at `_until_s`. A longer lease counts only once the voters have
+        granted it.
+        """
         self._passed_on_s = 0.0
         self._received: dict[names.ServerName, _ReceivedReport] = {}
         self._instances: tuple[activity.InstanceReport, ...] = ()
@@ -208,9 +210,7 @@ class Participant:
             self._grant_lease(sender, report.stamp, now)
         self._learn_if_accepted(now)
 
-    def observe(
-        self, orders: Orders, instances: tuple[activity.InstanceReport, ...], now: float = 0.0
-    ) -> None:
+    def observe(self, orders: Orders, instances: tuple[activity.InstanceReport, ...], now: float = 0.0) -> None:
         """Record the state of the local program instances. The caller must first pass `orders` to the instances,
         and only then read their state.
         """
@@ -241,13 +241,11 @@ class Participant:
         replaces all earlier records. `voter` becomes the only voter until the coordinator adds others.
         """
         settings = self._with_only_voter(record.settings, voter)
-        self._learn(
-            replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now
-        )
+        self._learn(replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now)
 
     def bootstrap(self, record: records.Record, now: float) -> None:
-        """Adopt the first record of a set that the coordinator has not fully formed, with this server as the only voter.
-        The record outranks the coordinator's record for the same set, but not a forced one.
+        """Adopt the first record of a set that the coordinator has not fully formed, with this server as the only
+        voter. The record outranks the coordinator's record for the same set, but not a forced one.
         """
         era = (record.era[0] + bool(record.era[1]), self.me)
         settings = self._with_only_voter(record.settings, self.me)
@@ -290,9 +288,7 @@ class Participant:
                 excuse, holder = self._excuse(instance_state, now), self._holder_state()
                 # In a handover, an instance reports its position.
                 handover |= holder is not None and 0 < holder.setback_s < math.inf
-                orders += (
-                    [Order(instance.role, mode, follows, handover=handover, excuse=excuse)] if mode else []
-                )
+                orders += [Order(instance.role, mode, follows, handover=handover, excuse=excuse)] if mode else []
                 continue
             mode = activity.STOPPED if self._holder_lacks_data() else mode
             if mode == activity.STOPPED or (self._until_s > now and self._may_start(instance_state, now)):
@@ -370,9 +366,7 @@ class Participant:
         if record.successor is None:
             unsteady = self._flapping_instances(seen, now)
             unwritable = frozenset(server for server, at in self.declined_at.items() if now - at < FRESH_S)
-            return succession.View(
-                seen, lapsed, behind, unsteady=unsteady, departed=departed, unwritable=unwritable
-            )
+            return succession.View(seen, lapsed, behind, unsteady=unsteady, departed=departed, unwritable=unwritable)
         holder = None if record.holder is None else seen.get(record.holder)
         has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
         self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
@@ -408,21 +402,13 @@ class Participant:
         if should_start:
             self._ballot, self._round_at = (vote.promised[0] + 1, self.me), now
             vote = self.vote = replace(vote, promised=self._ballot)
-        if (
-            self._ballot == records.NO_BALLOT
-            or self._ballot != vote.promised
-            or self._ballot == vote.accepted
-        ):
+        if self._ballot == records.NO_BALLOT or self._ballot != vote.promised or self._ballot == vote.accepted:
             return
-        promises = {
-            server: peer_vote for server, peer_vote in self._votes() if peer_vote.promised == self._ballot
-        }
+        promises = {server: peer_vote for server, peer_vote in self._votes() if peer_vote.promised == self._ballot}
         if self._is_majority(promises):
             proposal = max(promises.values(), key=lambda peer_vote: peer_vote.accepted).proposal
             if proposal is None:
-                proposal = replace(
-                    succession.decide(vote.record, view, intent), serial=vote.record.serial + 1
-                )
+                proposal = replace(succession.decide(vote.record, view, intent), serial=vote.record.serial + 1)
             self.vote = records.Vote(vote.record, self._ballot, self._ballot, proposal)
             self._learn_if_accepted(now)
 
@@ -432,9 +418,7 @@ class Participant:
         The coordinator may always start a round. A server may start a round only if it runs an instance of the
         failover set and the coordinator is not the only voter.
         """
-        return self.me == records.COORDINATOR or (
-            self.record.is_voted_by_site_servers and bool(self.local_instances())
-        )
+        return self.me == records.COORDINATOR or (self.record.is_voted_by_site_servers and bool(self.local_instances()))
 
     def _round_delay_s(self) -> float:
         """Return how long this participant waits before it starts a Paxos round. The delay differs between
@@ -476,9 +460,7 @@ class Participant:
         self._bound_s = self._latest_lease_end(now)
         # Other voters may have granted leases. After an override, only those that are reachable can be considered.
         if new.era != old.era:
-            if any(
-                one.bound and one.vote.record.era != new.era for _server, one in self._recent_reports(now)
-            ):
+            if any(one.bound and one.vote.record.era != new.era for _server, one in self._recent_reports(now)):
                 self._earlier_s = self._bound_s
         elif new.terms != old.terms:
             self._earlier_s = self._bound_s
@@ -514,10 +496,7 @@ class Participant:
         start_times = []
         for voter in record.settings.voters:
             received, backs = self._received.get(voter), self._backs if voter == self.me else None
-            if (
-                received is not None
-                and received.report.vote.record.lease_validity_key == record.lease_validity_key
-            ):
+            if received is not None and received.report.vote.record.lease_validity_key == record.lease_validity_key:
                 backs = received.report.backs
             if backs is not None and backs[0] == self._run:
                 start_times.append(backs[1])
@@ -533,9 +512,7 @@ class Participant:
 
     def _is_majority(self, servers: Container[names.ServerName]) -> bool:
         voters = self.record.settings.voters
-        return 2 * sum(voter in servers and not self.is_replaced_machine(voter) for voter in voters) > len(
-            voters
-        )
+        return 2 * sum(voter in servers and not self.is_replaced_machine(voter) for voter in voters) > len(voters)
 
     def is_replaced_machine(self, server: names.ServerName) -> bool:
         """Return whether another machine than the one in the record now has the name `server`."""
@@ -557,13 +534,7 @@ class Participant:
         if holder is None:
             return None
         received = self._received.get(holder.server)
-        states = (
-            self._instances
-            if holder.server == self.me
-            else ()
-            if received is None
-            else received.report.instances
-        )
+        states = self._instances if holder.server == self.me else () if received is None else received.report.instances
         return next((instance_state for instance_state in states if instance_state.role == holder.role), None)
 
     def _holder_lacks_data(self) -> bool:
@@ -593,11 +564,7 @@ class Participant:
             record, instance_state, self.states(now), max(now - self._regression_since, silent_s)
         )
         self._is_cleared = verdict is not comparison.Verdict.PENDING  # an outdated holder is ordered to stop
-        return (
-            comparison.mark_outdated(instance_state)
-            if verdict is comparison.Verdict.OUTDATED
-            else instance_state
-        )
+        return comparison.mark_outdated(instance_state) if verdict is comparison.Verdict.OUTDATED else instance_state
 
     def _may_start(self, instance_state: activity.InstanceReport | None, now: float) -> bool:
         """Return whether the local lease holder may be given its lease. Its data must have been inspected first. A
@@ -610,28 +577,15 @@ class Participant:
 
     def _excuse(self, own: activity.InstanceReport | None, now: float) -> str:
         holder, instance_state = self.record.holder, self._holder_state()
-        if (
-            own is None
-            or holder is None
-            or instance_state is None
-            or self.recent_report(holder.server, now) is None
-        ):
+        if own is None or holder is None or instance_state is None or self.recent_report(holder.server, now) is None:
             return ""
         if placements.awaits_secret(own, instance_state):
             return standby.NEW_SECRET
         is_starting = instance_state.mode != activity.ACTIVE or instance_state.starting
-        return (
-            standby.STARTING
-            if is_starting and not instance_state.failing and not self._holder_lacks_data()
-            else ""
-        )
+        return standby.STARTING if is_starting and not instance_state.failing and not self._holder_lacks_data() else ""
 
     def _recent_reports(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
-        return (
-            (server, received.report)
-            for server, received in self._received.items()
-            if now - received.at < FRESH_S
-        )
+        return ((server, received.report) for server, received in self._received.items() if now - received.at < FRESH_S)
 
     def _lagging_standbys(
         self, seen: dict[standby.Instance, succession.Seen], now: float
@@ -651,9 +605,7 @@ class Participant:
         self._synced_at = {one: min(at + paused_s, now) for one, at in self._synced_at.items()}
         for instance, one in seen.items():
             if succession.is_synced(one.told) and not one.cut_off:
-                self._synced_at[instance] = max(
-                    self._synced_at.get(instance, 0.0), now - one.told.synced_ago_s
-                )
+                self._synced_at[instance] = max(self._synced_at.get(instance, 0.0), now - one.told.synced_ago_s)
         return frozenset(
             one
             for one in self.record.synced
@@ -682,11 +634,7 @@ class Participant:
         if received is None or record.holder is None:
             return False
         contacts = {contact.server for contact in record.settings.contacts}
-        if (
-            self.me in contacts
-            and record.holder.server not in contacts
-            and not record.is_voted_by_site_servers
-        ):
+        if self.me in contacts and record.holder.server not in contacts and not record.is_voted_by_site_servers:
             return False  # the holder's server was downgraded, and reports only to the coordinator
         if record.successor is None:
             return now - received.at >= FRESH_S

@@ -36,15 +36,12 @@ def sign(heads: Sequence[messages.SiteKeyDigests], signer: Callable[[str, bytes]
             path.append(level[(index >> height) ^ 1])
         level, height = list(map(_parent, level[::2], level[1::2])), height + 1
     root = signer(messages.KIND, level[0])
-    return [
-        _ENCODE(messages.SignedHead(payload, path, root))
-        for payload, path in zip(payloads, paths, strict=True)
-    ]
+    return [_ENCODE(messages.SignedHead(payload, path, root)) for payload, path in zip(payloads, paths, strict=True)]
 
 
 def verify(raw: bytes, keyring: signing.Keyring) -> messages.SiteKeyDigests:
-    """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded `SiteKeyDigests`.
-    Raises `SignatureError` if the signature is invalid, and `ProtocolError` if the data is malformed.
+    """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded
+    `SiteKeyDigests`. Raises `SignatureError` if the signature is invalid, and `ProtocolError` if the data is malformed.
     """
     try:
         signed = messages.SIGNED_HEAD.decode(raw)

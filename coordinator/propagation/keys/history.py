@@ -58,9 +58,7 @@ class History:
             self._replaced_bytes -= self._recent[0][1]
 
     def at_or_before(self, revision: int) -> snapshot.Snapshot | None:
-        return next(
-            (candidate for candidate, _ in reversed(self._recent) if candidate.revision <= revision), None
-        )
+        return next((candidate for candidate, _ in reversed(self._recent) if candidate.revision <= revision), None)
 
     def at_or_after(self, revision: int) -> snapshot.Snapshot | None:
         return next((candidate for candidate, _ in self._recent if candidate.revision >= revision), None)

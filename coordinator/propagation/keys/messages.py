@@ -61,14 +61,12 @@ class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):
-    """The encoded digests of a site's published keys (`SiteKeyDigests`), with the proof that the coordinator signed them. See
-    `batch_signature`.
+    """The encoded digests of a site's published keys (`SiteKeyDigests`), with the proof that the coordinator signed
+    them. See `batch_signature`.
     """
 
     head: bytes
-    path: Annotated[
-        list[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]], msgspec.Meta(max_length=32)
-    ]
+    path: Annotated[list[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]], msgspec.Meta(max_length=32)]
     root: bytes
     """The signed root hash of the Merkle tree, which the hashes in `path` must lead to."""
 

@@ -34,7 +34,9 @@ class Origin:
         self._matcher = published_keys.Matcher(self._readers)
         self._trees = dict.fromkeys(self._readers, hash_tree.EMPTY)
         self._deleted_until = dict.fromkeys(self._readers, revision)
-        """For each prefix, the value of `SiteKeyDigests.deleted_until`. The deletions before `revision` are not known."""
+        """For each prefix, the value of `SiteKeyDigests.deleted_until`. The deletions before `revision` are
+        not known.
+        """
         self._snapshots: dict[names.SiteName, snapshot.Snapshot] = {}
         self.revisions = dict.fromkeys(sites, revision)
         """The revision of each site's snapshot. A change to keys that are not published to the site does not
@@ -53,9 +55,7 @@ class Origin:
         for key, entry in changes:
             for prefix in self._matcher.matching_prefixes(key):
                 of_prefix = by_prefix.setdefault(prefix, {})
-                if entry is None and (
-                    deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)
-                ):
+                if entry is None and (deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)):
                     self._deleted_until[prefix] = max(self._deleted_until[prefix], deleted.create_revision)
                 of_prefix[key] = entry
         for prefix, of_prefix in by_prefix.items():
@@ -80,9 +80,7 @@ class Origin:
         If `stored` is ahead of the site's current snapshot, the server's keys come from writes that the store has
         since lost. The result is then False.
         """
-        return (
-            site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
-        )
+        return site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
 
     def confirm(self, sites: Iterable[names.SiteName]) -> None:
         """Discard the signed snapshots of these sites, so that they are signed again. The new signature tells each

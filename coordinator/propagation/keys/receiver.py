@@ -50,13 +50,9 @@ class Receiver:
             return None
         head = batch_signature.verify(update.head, keyring)
         if head.site != site:
-            raise errors.ProtocolError(
-                f"the parent sent the published keys of site {head.site} (expected {site})"
-            )
+            raise errors.ProtocolError(f"the parent sent the published keys of site {head.site} (expected {site})")
         if head.position <= self.position:
-            raise errors.ProtocolError(
-                "the parent sent published keys that are not newer than the local copy"
-            )
+            raise errors.ProtocolError("the parent sent published keys that are not newer than the local copy")
         trees = snapshot.matching_trees(self._draft, head)
         self._draft = trees or {}
         if trees is None:

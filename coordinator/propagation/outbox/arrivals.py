@@ -11,9 +11,7 @@ Arrivals = Sequence[tuple[float, int]]
 """Groups of entries, the oldest first. Each has the time of its first arrival and its number of entries."""
 
 
-def groups_of_newest_entries(
-    arrivals: Arrivals, entries: int, unrecorded_at: float
-) -> list[tuple[float, int]]:
+def groups_of_newest_entries(arrivals: Arrivals, entries: int, unrecorded_at: float) -> list[tuple[float, int]]:
     """Return the groups of the newest `entries`. Those that no group covers have arrived by `unrecorded_at`."""
     groups: list[tuple[float, int]] = []
     for at, count in reversed(arrivals):

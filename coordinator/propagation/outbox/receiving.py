@@ -28,9 +28,7 @@ def room(used_bytes: int, total_bytes: int, prefixes: int) -> messages.Capacity:
 
 def prefix_limit(others_bytes: int, prefixes: int) -> int:
     """Return the size to which one of `prefixes` may grow while the other ones use `others_bytes`."""
-    return max(
-        (limits.UPWARD_POOL_BYTES - others_bytes) // 2, limits.UPWARD_RESERVE_BYTES // max(1, prefixes)
-    )
+    return max((limits.UPWARD_POOL_BYTES - others_bytes) // 2, limits.UPWARD_RESERVE_BYTES // max(1, prefixes))
 
 
 def should_announce_free_space(told: messages.Capacity, now: messages.Capacity) -> bool:

@@ -33,9 +33,7 @@ class _InFlightBatch(NamedTuple):
     report: tuple[str, ReportedKeysState] | None = None
 
 
-def delivered_positions(
-    known: messages.Cursors, stored: messages.Cursors, on_disk: Container[str]
-) -> dict[str, int]:
+def delivered_positions(known: messages.Cursors, stored: messages.Cursors, on_disk: Container[str]) -> dict[str, int]:
     """Return how far each run has been delivered, given what the server has `known` and what the store now has.
 
     Both list the runs in the order of their delivery, and the store lists only the newest `receiving.RUNS_KEPT`. A run

@@ -124,9 +124,7 @@ class Table:
             rows[server] = changed[server] = new
             any_changed = True
         if any_changed:
-            self._schedule_report_by(
-                since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S)
-            )
+            self._schedule_report_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
     def record_group(
         self,
@@ -143,14 +141,10 @@ class Table:
         )
         if remarked := sorted(acks.keys() & self._with_warning):
             acks = dict(acks)
-            self.record_acks(
-                [(server, split_acks.join(acks.pop(server))) for server in remarked], since, awaited
-            )
+            self.record_acks([(server, split_acks.join(acks.pop(server))) for server in remarked], since, awaited)
         self._entries.update(acks)
         self._changed.update(acks)
-        self._schedule_report_by(
-            since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S)
-        )
+        self._schedule_report_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
     def _put(self, row: messages.Row, now: float) -> None:
         if self.row(row.server) != row:
@@ -196,15 +190,12 @@ class Table:
         entries = self._entries if self._full else self._changed
         if self._warning:
             entries = {
-                server: self._with_relay_warning(_expand_to_row(server, entry))
-                for server, entry in entries.items()
+                server: self._with_relay_warning(_expand_to_row(server, entry)) for server, entry in entries.items()
             }
         rollups, claims = [], self._claims if self._full else self._new_claims
         for number, piece in enumerate(_split_into_reports(entries)):
             self.seq += 1
-            listed = (
-                {server: claims[server] for server in _servers(piece) if server in claims} if claims else {}
-            )
+            listed = {server: claims[server] for server in _servers(piece) if server in claims} if claims else {}
             rollups.append(messages.Rollup(self.seq, self._full and number == 0, *piece, listed))
         self._new_claims.clear()
         self._changed.clear()
@@ -289,8 +280,6 @@ def _group_entries(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
         if entry.shared is not shared:
             shared, parts = entry.shared, groups.setdefault(entry.shared, {})
         parts[server] = entry.own
-    sorted_groups = [
-        messages.Group(tuple(members), ack, b"".join(members.values())) for ack, members in groups.items()
-    ]
+    sorted_groups = [messages.Group(tuple(members), ack, b"".join(members.values())) for ack, members in groups.items()]
     sorted_groups.sort(key=lambda group: group.shared.level)
     return tuple(rows), tuple(sorted_groups)

@@ -121,9 +121,7 @@ def authorize(
     return verdict
 
 
-def _authorize_agent(
-    _situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
-) -> Verdict:
+def _authorize_agent(_situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     if hello.name:  # otherwise one server could open any number of links under different names
         return publisher.Refuse(
             "a server agent must not send a name, because its membership record defines the name",
@@ -156,9 +154,7 @@ def _authorize_agent_at_relay(
     return _authorize_remote_agent(situation, admission, hello)
 
 
-def _authorize_role(
-    situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello
-) -> Verdict:
+def _authorize_role(situation: AuthorizationContext, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     placed = None if situation.expanded is None else situation.expanded.roles.get(names.RoleName(hello.name))
     is_configured = (
         placed is not None
@@ -174,8 +170,7 @@ def _authorize_role(
     )
     if not (is_configured or is_replaced_relay):
         return publisher.Refuse(
-            f"the configuration has no running {hello.kind} role {hello.name[:64]} on server "
-            f"{admission.name}",
+            f"the configuration has no running {hello.kind} role {hello.name[:64]} on server {admission.name}",
             2.0,
         )
     scope = publisher.Scope.EVERYTHING if hello.kind is messages.ChildKind.IC else publisher.Scope.NOTHING

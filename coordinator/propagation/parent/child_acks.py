@@ -26,9 +26,7 @@ def limit_to_scope(scope: permissions.Scope, ack: messages.AckState) -> messages
     """
     if scope not in permissions.ACKS:
         return None
-    return (
-        ack_bounds.truncate_node_ack(ack) if scope is permissions.Scope.NODE else ack_bounds.truncate_ack(ack)
-    )
+    return ack_bounds.truncate_node_ack(ack) if scope is permissions.Scope.NODE else ack_bounds.truncate_ack(ack)
 
 
 def record_ack(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
@@ -58,9 +56,7 @@ def record_group(
     Return the recorded acks by server, and the parts that were not recorded. The caller must pass the acks of those
     remaining parts to `record_ack`.
     """
-    is_accepted = (
-        split_acks.reports_no_problem(shared) and shared.level >= _ACCEPTED and shared.digest == digest
-    )
+    is_accepted = split_acks.reports_no_problem(shared) and shared.level >= _ACCEPTED and shared.digest == digest
     if not is_accepted or ack_bounds.truncate_ack(shared) is not shared:
         return {}, parts
     recorded, remaining, split, epoch_slice = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)

@@ -14,10 +14,7 @@ from coordinator import limits, names
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, permissions, split_acks
 
-EXPIRED = (
-    "certificate expired: the server can only receive the configuration, acknowledge it "
-    "and renew its certificate"
-)
+EXPIRED = "certificate expired: the server can only receive the configuration, acknowledge it and renew its certificate"
 TWINS = "two machines with one identity"
 
 

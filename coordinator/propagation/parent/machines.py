@@ -46,9 +46,7 @@ class ConnectedMachines:
             return []
         self.record_disconnect(link, server)
         rivals = {
-            other: held
-            for other, held in claims.items()
-            if (held.machine, held.boot) != (claim.machine, claim.boot)
+            other: held for other, held in claims.items() if (held.machine, held.boot) != (claim.machine, claim.boot)
         }
         self._servers.setdefault(link, set()).add(server)
         claims[link] = claim

@@ -81,11 +81,7 @@ class HeartbeatSchedule:
 
     def others(self, connected: Iterable[children.Child]) -> Iterable[children.Child]:
         """Return the children that currently get heartbeats at the default interval."""
-        return (
-            [child for child in connected if child.link not in self._announced]
-            if self._announced
-            else connected
-        )
+        return [child for child in connected if child.link not in self._announced] if self._announced else connected
 
     def is_silence_expected(self, child: children.Child, now: float) -> bool:
         """Return whether this child's silence is expected, because the child was instructed to use a longer heartbeat

@@ -4,8 +4,8 @@ I/O.
 Invariants:
 
 - An offer contains only objects with higher serial numbers than the child has.
-- A child that applies the frames in order reaches the serial numbers that `permitted_numbers` returns, and skips no membership
-  record.
+- A child that applies the frames in order reaches the serial numbers that `permitted_numbers` returns, and skips no
+  membership record.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -113,9 +113,7 @@ def _compute_next_offer(
     new = wanted.target > sent.target and content.digest not in {child.holds, child.pulled}
     if not new:
         return max_numbers(wanted, sent), MissingObjects(raws, _NOTHING, "", after)
-    return max_numbers(wanted, sent), MissingObjects(
-        raws, content.digest, child.holds, after, is_local(child)
-    )
+    return max_numbers(wanted, sent), MissingObjects(raws, content.digest, child.holds, after, is_local(child))
 
 
 def is_local(child: children.Child) -> bool:
@@ -130,16 +128,12 @@ def permitted_numbers(content: mirror.Content, child: children.Child) -> objects
     scope = child.admit.scope
     is_spared = scope is not _NODE and content.spares(child.sent.target)
     if scope is _EVERYTHING:
-        return (
-            msgspec.structs.replace(content.numbers, target=names.NO_SERIAL) if is_spared else content.numbers
-        )
+        return msgspec.structs.replace(content.numbers, target=names.NO_SERIAL) if is_spared else content.numbers
     if scope is _NO_SCOPE:
         return objects.SerialNumbers()
     own, numbers = None if scope is _NODE else content.admissions.get(child.peer), content.numbers
     target = names.NO_SERIAL if scope is _PARKED or is_spared else numbers.target
-    return objects.SerialNumbers(
-        target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial
-    )
+    return objects.SerialNumbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
 
 
 def heartbeat_groups(
@@ -159,23 +153,19 @@ def heartbeat_groups(
         if has_recovered and content.spares(child.sent.target):
             # An older target makes the child repeat its offer, so the coordinator learns if that offer changes.
             older = names.Serial(child.sent.target.generation, 1)
-            groups.setdefault(
-                msgspec.structs.replace(permitted_numbers(content, child), target=older), []
-            ).append(child.link)
+            groups.setdefault(msgspec.structs.replace(permitted_numbers(content, child), target=older), []).append(
+                child.link
+            )
         elif child.placed and not child.missing:
             up_to_date.append(child.link)
         else:
             groups.setdefault(permitted_numbers(content, child), []).append(child.link)
     if up_to_date:
-        groups.setdefault(objects.SerialNumbers(content.numbers.target, content.numbers.trust), []).extend(
-            up_to_date
-        )
+        groups.setdefault(objects.SerialNumbers(content.numbers.target, content.numbers.trust), []).extend(up_to_date)
     return groups
 
 
-def for_child(
-    content: mirror.Content, child: children.Child, wanted: objects.SerialNumbers
-) -> tuple[bytes, ...]:
+def for_child(content: mirror.Content, child: children.Child, wanted: objects.SerialNumbers) -> tuple[bytes, ...]:
     """Return the objects that the child lacks, in the order in which the child must accept them."""
     raws: list[bytes] = []
     if wanted.trust > child.sent.trust and content.trust.raw:

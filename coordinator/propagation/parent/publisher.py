@@ -158,9 +158,7 @@ class Publisher:
         """Return the signed objects that are published to the child with this hello."""
         return self._by_worker.get(hello.name, self.content)
 
-    def _group_children_by_content(
-        self, below: Iterable[Child]
-    ) -> Iterable[tuple[mirror.Content, Iterable[Child]]]:
+    def _group_children_by_content(self, below: Iterable[Child]) -> Iterable[tuple[mirror.Content, Iterable[Child]]]:
         if not self._by_worker:
             return ((self.content, below),)
         groups: dict[int, tuple[mirror.Content, list[Child]]] = {}
@@ -301,9 +299,7 @@ class Publisher:
                 outputs.append(ChildRemarked(child.link))
         for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
             fresh = b"" if child.link in self.muted else self.fresh
-            beat = messages.Heartbeat(
-                fresh, missing_objects.permitted_numbers(self.content, child), interval_s
-            )
+            beat = messages.Heartbeat(fresh, missing_objects.permitted_numbers(self.content, child), interval_s)
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
@@ -321,11 +317,7 @@ class Publisher:
 
     def send_heartbeat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""
-        if (
-            not self._beat_at - EARLY_S <= now < self._beat_at
-            or link in self._served_early
-            or link in self.muted
-        ):
+        if not self._beat_at - EARLY_S <= now < self._beat_at or link in self._served_early or link in self.muted:
             return ()
         child = self.children[link]
         groups = missing_objects.heartbeat_groups(self.content_for(child.hello), self.metered.others([child]))
@@ -365,9 +357,7 @@ class Publisher:
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
         if (older := self._by_identity.get(_identity(peer, frame))) is not None:
-            if frame.claim and not self._seniority.new_machine_wins(
-                _key(older), older.hello.claim, frame.claim
-            ):
+            if frame.claim and not self._seniority.new_machine_wins(_key(older), older.hello.claim, frame.claim):
                 return self._reject_duplicate_machine(link, frame.claim, older, now)
             outputs += self._replace_connection(older, frame, now)
         del self._waiting[link]
@@ -456,18 +446,13 @@ class Publisher:
         if self.excerpt_for is not None:
             for child in recipients:
                 is_due = (
-                    missing_objects.permitted_numbers(self.content_for(child.hello), child).target
-                    > child.sent.target
+                    missing_objects.permitted_numbers(self.content_for(child.hello), child).target > child.sent.target
                 )
                 if is_due and (excerpt := self.excerpt_for(child)) is not None:
                     outputs.append(self._send_excerpt(child, excerpt))
         for content, group in self._group_children_by_content(recipients):
-            for lack, links in missing_objects.group_children(
-                content, group, same_admissions=same_admissions
-            ).items():
-                body = (
-                    self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
-                )
+            for lack, links in missing_objects.group_children(content, group, same_admissions=same_admissions).items():
+                body = self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
                 offers = missing_objects.build_offer_frames(content, lack.raws, body, lack.after)
                 outputs += [events.Send(tuple(links), offer) for offer in offers]
         return tuple(outputs)
@@ -588,16 +573,12 @@ class Publisher:
         """
         content = self.content_for(child.hello)
         if beat.numbers.target == content.numbers.target:
-            child.holds = (
-                content.digest
-            )  # a relay sends no ack, and without this digest every delta would fail
+            child.holds = content.digest  # a relay sends no ack, and without this digest every delta would fail
         reported = child.rollup_seq
         if child.admit.scope is not Scope.EVERYTHING:
             reported = 0 if (epoch := child.epoch) is None else epoch.seq
         lost = beat.numbers.trust < child.sent.trust or beat.numbers.admission < child.sent.admission
-        behind = lost or (
-            beat.numbers.target < child.sent.target and not _has_rejected_version(child, content)
-        )
+        behind = lost or (beat.numbers.target < child.sent.target and not _has_rejected_version(child, content))
         behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, content))
         reports_count = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
         report_lost = reports_count and beat.told != reported

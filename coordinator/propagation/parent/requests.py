@@ -149,9 +149,7 @@ class RequestTracker:
         if len(data) > limits.ASK_BYTES:
             return self._finish(owner, TOO_LARGE, b"")
         self._ids += 1
-        if not self._sent.try_register(
-            link, self._ids, self.accepted, large=len(data) > limits.ASK_WAITING_BYTES
-        ):
+        if not self._sent.try_register(link, self._ids, self.accepted, large=len(data) > limits.ASK_WAITING_BYTES):
             return self._finish(owner, BUSY, b"")
         most_bytes = DOWNWARD_BYTES if server else limits.ASK_BYTES
         expires = now + self.timeouts_s.get(verb, ASK_TIMEOUT_S)
@@ -168,8 +166,7 @@ class RequestTracker:
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
         return tuple(
-            events.Send((link,), messages.Answer(ask_id, code, last, part))
-            for part, last in _split_into_parts(data)
+            events.Send((link,), messages.Answer(ask_id, code, last, part)) for part, last in _split_into_parts(data)
         )
 
     def on_request(

@@ -16,13 +16,9 @@ from coordinator.propagation import restart_gate, role_states
 from coordinator.propagation.protocol import by_application, messages, objects, restarts
 from coordinator.support import wording
 
-RESTART_S = (
-    600.0  # a server that disconnects while it restarts counts as down for this long, and then as offline
-)
+RESTART_S = 600.0  # a server that disconnects while it restarts counts as down for this long, and then as offline
 UNUSED_S = 30.0  # a server that is idle this long after its permit no longer needs the permit
-CONNECT_S = (
-    2 * limits.SILENT_S
-)  # after a relay has started, the servers of its site need this long to connect
+CONNECT_S = 2 * limits.SILENT_S  # after a relay has started, the servers of its site need this long to connect
 
 _Health, _Reason = restart_gate.Health, restart_gate.Reason
 
@@ -76,9 +72,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
         """Return what a server must wait for, or an empty string if it may restart. `others` are the replicas on the
         other servers of its site, and `own_down` are its own roles that are not ready.
         """
-        owed = objects.RestartConditions(
-            "", self.keep, replica_sets.SITE, ignores_offline=not self.awaits_offline
-        )
+        owed = objects.RestartConditions("", self.keep, replica_sets.SITE, ignores_offline=not self.awaits_offline)
         stops = tuple(stopped for stopped in self.restarts if stopped[0] not in own_down)
         site, budget = others[0].site if others else names.SiteName(""), restart_gate.DisruptionBudget(others)
         situation = restart_gate.Situation(ahead=ahead if stops else "", budget=budget)
@@ -92,18 +86,14 @@ def other_replicas(
     """Return the replicas on the other servers of the site that matter to a request, all marked as offline."""
     place = topology.placement_of(expanded.document, server)
     return tuple(
-        restart_gate.Replica(
-            role, name, other, place.site, _Health.OFFLINE, is_paired=expanded.roles[role].is_paired
-        )
+        restart_gate.Replica(role, name, other, place.site, _Health.OFFLINE, is_paired=expanded.roles[role].is_paired)
         for name in sorted({name for _, name in request.restarts})
         for other, role in replica_sets.others_at_site(expanded, server, name)
         if place is not None
     )
 
 
-def with_reported_state(
-    replica: restart_gate.Replica, reported: Mapping[names.RoleName, bool]
-) -> restart_gate.Replica:
+def with_reported_state(replica: restart_gate.Replica, reported: Mapping[names.RoleName, bool]) -> restart_gate.Replica:
     """Return a replica in the state that its own server has reported, if that server has responded."""
     if replica.role not in reported:
         return replica
@@ -140,7 +130,9 @@ class RestartPermitIssuer:
 
     def __init__(self) -> None:
         self._granted: dict[names.ServerName, dict[str, tuple[int, int, float]]] = {}
-        """The latest permit of each server and application: the permitted revision, the revision that ran, and the time."""
+        """The latest permit of each server and application: the permitted revision, the revision that ran, and the
+        time.
+        """
         self._latest_requests: dict[tuple[names.ServerName, str], tuple[names.LinkId, int]] = {}
         """The connection and the number of the latest request of each server and application."""
         self._first_request_at: float | None = None
@@ -168,9 +160,7 @@ class RestartPermitIssuer:
             rows(server),
             not request.has_waited and len(topology.site_relays(expanded, server)) > 1,
         )
-        own_down = (
-            None if own is None or own.ack is None else role_states.unready_roles(own.ack, is_untouched=True)
-        )
+        own_down = None if own is None or own.ack is None else role_states.unready_roles(own.ack, is_untouched=True)
         others = []
         for replica in other_replicas(expanded, server, request):
             row = rows(replica.server)
@@ -183,12 +173,8 @@ class RestartPermitIssuer:
                     continue
                 health = placed
             seen = msgspec.structs.replace(replica, health=health)
-            others.append(
-                seen if row is not None and row.linked else with_reported_state(seen, request.reported)
-            )
-        ahead = [
-            other for other in request.after if _goes_first(other, rows(other), request, expanded, revisions)
-        ]
+            others.append(seen if row is not None and row.linked else with_reported_state(seen, request.reported))
+        ahead = [other for other in request.after if _goes_first(other, rows(other), request, expanded, revisions)]
         if awaited := request.verdict(server, others, own_down or (), wording.listing(ahead, 2)):
             return awaited
         runs = 0 if own is None or own.ack is None else own.ack.version.revision
@@ -213,13 +199,9 @@ class RestartPermitIssuer:
             assert self._first_request_at is not None
             return _Health.DOWN if now - self._first_request_at < CONNECT_S else _Health.OFFLINE
         granted = self._granted.get(replica.server, {})
-        for revision, ran, granted_at in map(
-            granted.__getitem__, _overlapping_applications(granted, request)
-        ):
+        for revision, ran, granted_at in map(granted.__getitem__, _overlapping_applications(granted, request)):
             runs = row.ack.version.revision
-            is_known = (
-                row.linked or row.ack.level is messages.Level.READY
-            )  # it finished before it went offline
+            is_known = row.linked or row.ack.level is messages.Level.READY  # it finished before it went offline
             has_started = is_known and (runs == revision or runs > max(revision, ran))
             is_idle = row.linked and _is_not_restarting(row.ack)
             if not has_started and now - granted_at < (UNUSED_S if is_idle else RESTART_S):
@@ -231,7 +213,9 @@ class RestartPermitIssuer:
 
 
 def _overlapping_applications(granted: Collection[str], request: Request) -> list[str]:
-    """Return those applications with a permit that overlap with a request. An empty name stands for the whole server."""
+    """Return those applications with a permit that overlap with a request. An empty name stands for the
+    whole server.
+    """
     return [one for one in granted if one == request.application or not (one and request.application)]
 
 
@@ -254,7 +238,9 @@ def _has_moved(
     wanted: expansion.Expanded,
     revisions: SiteRevisions,
 ) -> bool:
-    """Return whether a server is known to have made its moves, possibly with an earlier revision than the requested one."""
+    """Return whether a server is known to have made its moves, possibly with an earlier revision than the requested
+    one.
+    """
     running = None if row is None or row.ack is None else revisions.read_document(row.ack.digest, server)
     sets = {name for _, name in request.restarts}
     return running is not None and not replica_sets.is_placement_changing(running, wanted, server, sets)
@@ -273,9 +259,7 @@ def _goes_first(
     if request.has_waited or row is None or row.ack is None or not _is_about_to_start(row):
         return False
     is_closed = restarts.wait_reason(row.ack) is _Reason.WINDOW
-    return not (
-        is_closed and server in request.rearranged and _has_moved(server, row, request, wanted, revisions)
-    )
+    return not (is_closed and server in request.rearranged and _has_moved(server, row, request, wanted, revisions))
 
 
 def _health_during_move(
@@ -294,13 +278,9 @@ def _health_during_move(
     if _has_moved(server, row, request, wanted, revisions):
         return _Health.READY
     running = revisions.read_document(row.ack.digest, server)
-    is_in_later_stage = (
-        running is not None and revisions.assigned_revision(server) == row.ack.version.revision
-    )
+    is_in_later_stage = running is not None and revisions.assigned_revision(server) == row.ack.version.revision
     # The server may be waiting for hours, so only a download extends the wait beyond the time of a turn.
-    if not is_in_later_stage and (
-        not request.has_waited or restarts.wait_reason(row.ack) is _Reason.DOWNLOAD
-    ):
+    if not is_in_later_stage and (not request.has_waited or restarts.wait_reason(row.ack) is _Reason.DOWNLOAD):
         return _Health.RESTARTING
     has_replica = running is None or any(
         role.running and replica_sets.name_of(running, role) == replica.replica_set

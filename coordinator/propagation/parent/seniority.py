@@ -36,9 +36,7 @@ class IdentityArbiter:
     def __init__(self) -> None:
         self._boots: dict[Hashable, tuple[str, ...]] = {}
 
-    def new_machine_wins(
-        self, server: Hashable, held: messages.Claim | None, new: messages.Claim | None
-    ) -> bool:
+    def new_machine_wins(self, server: Hashable, held: messages.Claim | None, new: messages.Claim | None) -> bool:
         """Return whether the machine `new` takes the place of the connected machine `held`. A release before 0.5.0
         makes no claim, and the newer connection then wins.
         """

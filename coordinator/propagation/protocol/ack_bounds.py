@@ -23,12 +23,8 @@ REFERENCE_BYTES = limits.ARTIFACTS_PER_ROLE * (ARTIFACT_CHARACTERS + 2) + PINS *
 """The maximum encoded size of one role's artifact references and secret versions. Each string has a two-byte
 header.
 """
-APPLICATIONS = (
-    64  # twice as many as a document may have, because a server keeps those that it has yet to stop
-)
-APPLICATION_ROLES = (
-    2 * limits.ACK_ROLES
-)  # in all applications of an ack together, so that the ack fits into a frame
+APPLICATIONS = 64  # twice as many as a document may have, because a server keeps those that it has yet to stop
+APPLICATION_ROLES = 2 * limits.ACK_ROLES  # in all applications of an ack together, so that the ack fits into a frame
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 

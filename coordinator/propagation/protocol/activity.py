@@ -134,11 +134,15 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     secrets: int = 0
     """A checksum of the names and versions of the role's secrets."""
     unchecked: bool = False
-    """Whether the role has no `synced` command. Releases before 0.5.0 report neither this field nor the following ones."""
+    """Whether the role has no `synced` command. Releases before 0.5.0 report neither this field nor the
+    following ones.
+    """
     size_bytes: int = 0
     """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
     setback_s: float = 0.0
-    """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly outdated."""
+    """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly
+    outdated.
+    """
     heirs: tuple[standby.Instance, ...] = ()
     """If the server is waiting to start a revision that dissolves or shrinks the set, the instances that remain."""
     address: str = ""

@@ -93,9 +93,7 @@ def _summarise(ack: messages.AckState, parts: Sequence[messages.ApplicationAck])
     reported = worst if waiting is None else waiting
     is_masked = reported is not worst and worst.code not in messages.DEFERRING
     details = (worst.detail, reported.detail) if is_masked else (reported.detail,)
-    roles = sorted(
-        (one for part in parts for one in part.roles), key=lambda one: one.outcome is messages.Outcome.OK
-    )
+    roles = sorted((one for part in parts for one in part.roles), key=lambda one: one.outcome is messages.Outcome.OK)
     return msgspec.structs.replace(
         ack,
         version=oldest.version,

@@ -98,18 +98,12 @@ def running_revision(
     """
     if target.unconfirmed is not None and expired:
         return target.unconfirmed.previous
-    if (
-        target.early is not None
-        and target.prepared is not None
-        and is_reached_by_staged_rollout(target, server, site)
-    ):
+    if target.early is not None and target.prepared is not None and is_reached_by_staged_rollout(target, server, site):
         return target.prepared
     return target.active
 
 
-def is_reached_by_staged_rollout(
-    target: objects.Target, server: names.ServerId, site: names.SiteName
-) -> bool:
+def is_reached_by_staged_rollout(target: objects.Target, server: names.ServerId, site: names.SiteName) -> bool:
     """Return whether a staged rollout has reached this server, so that it runs the prepared revision before that
     revision is activated.
     """
@@ -129,9 +123,7 @@ def earlier_revisions(
     return tuple(one.pointer for one in target.earlier_revisions if site is None or site in one.sites)
 
 
-def other_revisions(
-    target: objects.Target, site: names.SiteName | None = None
-) -> tuple[objects.RevisionPointer, ...]:
+def other_revisions(target: objects.Target, site: names.SiteName | None = None) -> tuple[objects.RevisionPointer, ...]:
     """Return the non-active revisions that a server of a site, or of any site, may have to run:
 
     - The prepared revision.
@@ -143,8 +135,8 @@ def other_revisions(
 
 
 def find_by_digest(target: objects.Target, digest: str, revision: int = 0) -> objects.RevisionPointer | None:
-    """Look up a revision by its digest among the target's non-active revisions (see `other_revisions`). Return None if there
-    is no match. `revision` chooses between revisions that have the same document.
+    """Look up a revision by its digest among the target's non-active revisions (see `other_revisions`). Return None if
+    there is no match. `revision` chooses between revisions that have the same document.
     """
     matching = (pointer for pointer in other_revisions(target) if pointer.digest == digest)
     return next((pointer for pointer in matching if revision in {0, pointer.revision}), None)
@@ -163,9 +155,7 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
     return int.from_bytes(digest[:4], "big")
 
 
-def canary_hash_threshold(
-    generation: int, revision: int, servers: Collection[names.ServerId], count: int
-) -> int:
+def canary_hash_threshold(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
     """Return the threshold (`EarlyServers.below`) that selects exactly `count` of `servers` for a staged rollout. The
     selected servers run the prepared revision.
 

@@ -167,8 +167,8 @@ class Authenticated(msgspec.Struct, frozen=True):
 
 
 class Close(msgspec.Struct, frozen=True):
-    """Tells the driver to close a connection. The state machine does not expect a `Disconnected` input for that connection
-    afterwards, but tolerates one.
+    """Tells the driver to close a connection. The state machine does not expect a `Disconnected` input for that
+    connection afterwards, but tolerates one.
     """
 
     link: names.LinkId

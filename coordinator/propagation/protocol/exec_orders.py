@@ -21,8 +21,8 @@ class _Order(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RunCommand(_Order, frozen=True):
-    """Runs a command. A server of 0.4.0 ignores the fields after `terminal`, so an order that depends on one of the last
-    three is sent as an operation that such a server rejects.
+    """Runs a command. A server of 0.4.0 ignores the fields after `terminal`, so an order that depends on one of the
+    last three is sent as an operation that such a server rejects.
     """
 
     command: tuple[str, ...]

@@ -67,8 +67,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
     code: str
     data: bytes
-    """The JSON encoding of a `AuthenticatedGrant` on success, or of a `Problem` on failure. The field is empty if the response
-    comes from a site relay.
+    """The JSON encoding of a `AuthenticatedGrant` on success, or of a `Problem` on failure. The field is empty if the
+    response comes from a site relay.
     """
 
 

@@ -105,7 +105,9 @@ replicas up. The rest of the ack is the same as for `TURN_PENDING`.
 """
 DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING, REPLICAS_DOWN})
 UPGRADE_PENDING = "upgrade_pending"
-"""The ack code of a server that is downloading, installing or trying the release of Tiercast that its revision names."""
+"""The ack code of a server that is downloading, installing or trying the release of Tiercast that its
+revision names.
+"""
 UPGRADE_FAILED = "upgrade_failed"
 """The ack code of a server that cannot install that release, or has returned from it to the previous version."""
 FETCHING = frozenset({ARTIFACT_PENDING, UPGRADE_PENDING})
@@ -526,18 +528,5 @@ class Excerpt(Frame, frozen=True, tag=14):
 
 
 AnyFrame = (
-    Hello
-    | Welcome
-    | Chunk
-    | Offer
-    | Pull
-    | Ack
-    | Rollup
-    | Heartbeat
-    | Ask
-    | Answer
-    | Newest
-    | Bye
-    | SplitAck
-    | Excerpt
+    Hello | Welcome | Chunk | Offer | Pull | Ack | Rollup | Heartbeat | Ask | Answer | Newest | Bye | SplitAck | Excerpt
 )

@@ -106,9 +106,7 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
     """If set, `everyone` means only the servers in these `id_ranges`. Agents of 0.6.0 and before ignore the field."""
 
     @classmethod
-    def select(
-        cls, servers: Collection[names.ServerId], reads_ranges: Mapping[names.ServerId, bool]
-    ) -> "HeldServers":
+    def select(cls, servers: Collection[names.ServerId], reads_ranges: Mapping[names.ServerId, bool]) -> "HeldServers":
         """Return a hold for these servers. `reads_ranges` has all servers of the system. A server that cannot read the
         ranges of a large hold obeys that hold in any case, so the result includes the server.
         """
@@ -152,7 +150,9 @@ class RestartConditions(msgspec.Struct, frozen=True, array_like=True):
     forced: bool = False
     """Whether the restart ignores the `restart_when` check of programs."""
     overdue: bool = False
-    """Whether the change reverts a revision that was not confirmed in time, which limits the wait for other replicas."""
+    """Whether the change reverts a revision that was not confirmed in time, which limits the wait for other
+    replicas.
+    """
     ignores_offline: bool = False
     """Whether the plan has announced that the server restarts although other replicas of its site are offline."""
     rotates: bool = False
@@ -192,8 +192,8 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     time of day, but they still take turns.
     """
     keep: int = 0
-    """The number of replicas that must stay up while servers restart. `config.replica_sets.restart_order` derives the order
-    of the restarts from this number.
+    """The number of replicas that must stay up while servers restart. `config.replica_sets.restart_order` derives the
+    order of the restarts from this number.
     """
     keep_per: str = ""
     hold: HeldServers = HeldServers()
@@ -351,9 +351,7 @@ def is_unrecovered(held: names.Serial, recovered: tuple[names.Serial, ...]) -> b
     return any(held.generation == known.generation and held.seq > known.seq for known in recovered)
 
 
-def extend_recovered_serials(
-    recovered: tuple[names.Serial, ...], *known: names.Serial
-) -> tuple[names.Serial, ...]:
+def extend_recovered_serials(recovered: tuple[names.Serial, ...], *known: names.Serial) -> tuple[names.Serial, ...]:
     """Return the value of `Target.recovered` that also covers the targets `known`."""
     return tuple({serial.generation: serial for serial in sorted((*recovered, *known))}.values())
 

@@ -98,9 +98,7 @@ class OrderVerifier:
         self._server_id = server_id
         self._last: dict[str, CommandSequenceNumber] = {}
 
-    def accept(
-        self, raw: bytes, kind: str, fields: type[_Order], keyring: signing.Keyring, boot: int
-    ) -> _Order:
+    def accept(self, raw: bytes, kind: str, fields: type[_Order], keyring: signing.Keyring, boot: int) -> _Order:
         """Verify and return a command that was signed as `kind`. Raises `SignatureError` if the command is invalid,
         and `ConflictError` if it is out of date or meant for another server.
         """
@@ -113,8 +111,6 @@ class OrderVerifier:
         recipients = ((order.server_id, order.boot), *getattr(order, "others", ()))
         is_for_this_agent = (self._server_id, boot) in recipients
         if not is_for_this_agent or order.number <= self._last.get(kind, CommandSequenceNumber()):
-            raise errors.ConflictError(
-                "the coordinator's command is out of date or was meant for another server"
-            )
+            raise errors.ConflictError("the coordinator's command is out of date or was meant for another server")
         self._last[kind] = order.number
         return order

@@ -54,7 +54,5 @@ class Unpacker:
                 f"a frame from the peer is too large after decompression (limit {limit_bytes} bytes)"
             )
         if self._stream.eof:
-            raise errors.ProtocolError(
-                "the peer ended its compressed stream while the connection was still open"
-            )
+            raise errors.ProtocolError("the peer ended its compressed stream while the connection was still open")
         return original

@@ -30,7 +30,8 @@ PLANNED, IMMEDIATE, URGENT, REVERT = "", "immediate", "urgent", "revert"
 - A planned change waits for its own window or, if it has none, for the window of an earlier change.
 - An immediate change ignores the windows of earlier changes.
 - An urgent change or a rollback also passes a paused rollout, and replaces a failed replica without waiting.
-- An abort or an automatic revert is urgent on the servers that have started the reverted change. It passes a freeze too.
+- An abort or an automatic revert is urgent on the servers that have started the reverted change. It passes a freeze
+  too.
 """
 DOCUMENT = "document"
 """The value of `Conditions.period` that stands for the window which the document sets for the server's site."""
@@ -74,9 +75,7 @@ def combine_conditions(changes: Iterable[objects.RestartConditions]) -> objects.
     return functools.reduce(_merge_conditions, listed) if listed else None
 
 
-def _merge_conditions(
-    older: objects.RestartConditions, newer: objects.RestartConditions
-) -> objects.RestartConditions:
+def _merge_conditions(older: objects.RestartConditions, newer: objects.RestartConditions) -> objects.RestartConditions:
     strictest = newer if newer.together or newer.keep >= older.keep else older
     return objects.RestartConditions(
         newer.period if decides_window(newer) else older.period,
@@ -97,7 +96,9 @@ def decides_window(change: objects.RestartConditions) -> bool:
 
 
 def applies_to_switch(change: objects.PendingChange, runs: int, wanted: int) -> bool:
-    """Return whether a pending change sets conditions for the switch from the revision `runs` to the revision `wanted`."""
+    """Return whether a pending change sets conditions for the switch from the revision `runs` to the
+    revision `wanted`.
+    """
     return change.revision == runs if change.withdrawn else runs < change.revision <= wanted
 
 
@@ -151,16 +152,14 @@ def undo_revision(changes: Sequence[objects.PendingChange]) -> int:
 
 
 def window_delays_return(changes: Sequence[objects.PendingChange]) -> bool:
-    """Return whether a canary would keep a withdrawn revision until the window of its later `changes`. If an urgent change
-    is among them, the canary leaves the revision with that change instead.
+    """Return whether a canary would keep a withdrawn revision until the window of its later `changes`. If an urgent
+    change is among them, the canary leaves the revision with that change instead.
     """
     count, owed = urgent_prefix_length(changes), combine_conditions(one.conditions for one in changes)
     return bool(count and changes[count - 1].withdrawn and owed and owed.period)
 
 
-def return_before_delay(
-    target: objects.Target, changes: Sequence[objects.PendingChange], site: names.SiteName
-) -> int:
+def return_before_delay(target: objects.Target, changes: Sequence[objects.PendingChange], site: names.SiteName) -> int:
     """If a canary must leave a withdrawn revision while a freeze or a window delays its later `changes`, return the
     revision that it starts first. Otherwise, return 0.
     """
@@ -173,9 +172,7 @@ def return_before_delay(
     return next((one.pointer.revision for one in named if changes[count - 1].revision in one.withdrawn), 0)
 
 
-def postponed_fix(
-    changes: Sequence[objects.PendingChange], *, is_halted: bool, is_frozen: bool = False
-) -> int:
+def postponed_fix(changes: Sequence[objects.PendingChange], *, is_halted: bool, is_frozen: bool = False) -> int:
     """Return the newest of a server's pending changes that is urgent, but would wait for the window or the halted
     rollout of a later one. Return 0 if there is none. Only an undo passes a freeze.
     """
@@ -195,9 +192,7 @@ def overdue_conditions(unconfirmed: objects.Unconfirmed) -> objects.RestartCondi
     return revert if keep.replicas else None
 
 
-def maintenance_window_text(
-    owed: objects.RestartConditions, site: names.SiteName, *documents: model.Document
-) -> str:
+def maintenance_window_text(owed: objects.RestartConditions, site: names.SiteName, *documents: model.Document) -> str:
     """Return the text of a restart's maintenance window, or an empty string. If the conditions refer to the document,
     the first of `documents` that sets a window for the site decides.
     """
@@ -216,9 +211,7 @@ def awaits_offline_replicas(owed: objects.RestartConditions) -> bool:
     return not (owed.ignores_offline or owed.kind == REVERT)
 
 
-def frozen_until(
-    restart_policy: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName
-) -> float:
+def frozen_until(restart_policy: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName) -> float:
     """Return the Unix time until which a freeze delays a restart at a site, or 0."""
     freezes = () if owed.kind == REVERT else restart_policy.frozen
     return max((freeze.until for freeze in freezes if not freeze.sites or site in freeze.sites), default=0.0)
@@ -264,9 +257,7 @@ def with_servers(
     return msgspec.structs.replace(change, listed=zlib.compress(bitmap), others=others)
 
 
-def selected_servers(
-    change: objects.PendingChange, ordered: Sequence[names.ServerName]
-) -> frozenset[names.ServerName]:
+def selected_servers(change: objects.PendingChange, ordered: Sequence[names.ServerName]) -> frozenset[names.ServerName]:
     """Return the servers that a pending change selects. This is the inverse of `with_servers`."""
     digits = reversed(f"{_server_bitmask(change):b}")
     listed = (name for name, digit in zip(ordered, digits, strict=False) if digit == "1")

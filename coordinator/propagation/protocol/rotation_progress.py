@@ -7,7 +7,9 @@ import msgspec
 from coordinator import names
 
 CallSide = tuple[names.RoleName, str, str]
-"""A caller or a callee, a reference such as `port:shop`, and the value of that reference. Roles are given by identity."""
+"""A caller or a callee, a reference such as `port:shop`, and the value of that reference. Roles are given
+by identity.
+"""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -31,6 +33,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     invites: bool = False
     """Whether the server waits only for its partners. They then treat their own windows as open."""
     calls: frozenset[CallSide] = frozenset()
-    """The sides of calls between applications that run on the server, and that keep their value in their next revision."""
+    """The sides of calls between applications that run on the server, and that keep their value in their
+    next revision.
+    """
     is_active: Mapping[names.RoleName, bool] = {}
     """For each healthy instance of a standby set, whether it is the active one. Agents before 0.7.0 omit this field."""

@@ -19,9 +19,7 @@ from coordinator.propagation.protocol import messages, split_acks
 from coordinator.support import redaction
 
 HEADER_BYTES = 4
-UNREADABLE: Final = (
-    "this server's status report cannot be read; the server may run a newer version of Tiercast"
-)
+UNREADABLE: Final = "this server's status report cannot be read; the server may run a newer version of Tiercast"
 """The warning that is shown for a server whose ack, in a site relay's report, cannot be decoded."""
 _COPIED_BYTES = 1024  # copying fewer bytes is cheaper than a view of them
 _LENGTH = struct.Struct(">I")
@@ -52,16 +50,12 @@ def _frame_prefix_table(payload: bytes) -> tuple[bytes, ...]:
     Every payload of that type must start with the bytes `payload`. The table is indexed by frame size. Each entry
     contains the first bytes of a frame of that size: the length prefix, followed by `payload`.
     """
-    return tuple(
-        max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES)
-    )
+    return tuple(max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES))
 
 
 ACK_STARTS: Final = _frame_prefix_table(_ACK_TAG)
 SPLIT_STARTS: Final = _frame_prefix_table(_SPLIT_TAG)
-BEAT_STARTS: Final = _frame_prefix_table(
-    _ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4]
-)
+BEAT_STARTS: Final = _frame_prefix_table(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
 """For each frame size, the first bytes of a child's plain heartbeat. A plain heartbeat carries no signed
 coordinator heartbeat.
 """

@@ -15,9 +15,7 @@ from coordinator import limits, names
 from coordinator.propagation.protocol import events, messages, wire
 from coordinator.propagation.transfer import encoding
 
-_ENCODED_KEPT = (
-    4  # 1 MiB of a document; the children of one parent pull the same chunks at about the same time
-)
+_ENCODED_KEPT = 4  # 1 MiB of a document; the children of one parent pull the same chunks at about the same time
 
 
 class _Pull(msgspec.Struct, frozen=True):

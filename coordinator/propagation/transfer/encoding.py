@@ -30,9 +30,7 @@ from coordinator.support import redaction, zstd
 _LEVEL = 1
 _ENCODINGS_KEPT = 20  # full and delta for the coordinator's four documents, so none is encoded twice
 _PLAIN_BYTES = 2048  # bodies up to this size are sent uncompressed
-_WORTH_IT = (
-    4  # how many times smaller than the body a delta must be; otherwise it costs both ends more than it saves
-)
+_WORTH_IT = 4  # how many times smaller than the body a delta must be; otherwise it costs both ends more than it saves
 # The same ratio for compression between two processes of one machine, where decoding takes longer than copying.
 _LOCAL_WORTH_IT = 2
 _BASE_BYTES_MIN = 8  # zstd takes no shorter prefix
@@ -87,9 +85,7 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
         decompressor = zstd.ZstdDecompressor(zstd_dict=prefix, options=options)
         body = decompressor.decompress(data, max_length=size_bytes + 1)
     except zstd.ZstdError as problem:
-        raise errors.ProtocolError(
-            f"the document cannot be decompressed ({redaction.reason(problem)})"
-        ) from None
+        raise errors.ProtocolError(f"the document cannot be decompressed ({redaction.reason(problem)})") from None
     if len(body) != size_bytes:
         raise errors.ProtocolError(
             f"the size of the received document does not match its signed revision record: {len(body)} bytes "
@@ -155,9 +151,7 @@ class BodyCache:
         while len(self._encodings) > _ENCODINGS_KEPT:
             self._encodings.popitem(last=False)
 
-    def chunk(
-        self, digest: names.Digest, base: str, offset: int, *, local: bool = False
-    ) -> messages.Chunk | None:
+    def chunk(self, digest: names.Digest, base: str, offset: int, *, local: bool = False) -> messages.Chunk | None:
         """Return the chunk at `offset` of the compressed document, or None if there is no such document or chunk.
 
         If the document `base` is cached too and a delta is worthwhile, the chunk is part of a delta against `base`.
@@ -278,18 +272,14 @@ class Assembly:
         if not chunk.data:
             raise errors.ProtocolError("received an empty chunk of a document")
         if chunk.total > (limit := self._size + limits.CHUNK_BYTES):
-            raise errors.ProtocolError(
-                f"the announced transfer is too large: {chunk.total} bytes (limit {limit})"
-            )
+            raise errors.ProtocolError(f"the announced transfer is too large: {chunk.total} bytes (limit {limit})")
         if chunk.size != self._size:
             raise errors.ProtocolError(
                 f"the announced document size does not match the signed revision record: {chunk.size} bytes "
                 f"(expected {self._size})"
             )
         if self._pieces and chunk.base != self.base:
-            raise errors.ProtocolError(
-                "the received chunks of a delta do not all refer to the same base document"
-            )
+            raise errors.ProtocolError("the received chunks of a delta do not all refer to the same base document")
         if chunk.base and base is None:
             raise errors.ProtocolError("cannot apply a received delta: this server lacks its base document")
         self.base = chunk.base
@@ -305,9 +295,7 @@ class Assembly:
             digest, self.trail = prefix_digest.hash_incrementally(body, base, trail)
         if digest != self.digest:
             self.trail = ()
-            raise errors.ProtocolError(
-                "the digest of the received document does not match the signed revision record"
-            )
+            raise errors.ProtocolError("the digest of the received document does not match the signed revision record")
         return body
 
 

@@ -76,9 +76,7 @@ class IcRole:
         self._without: role.Report | None = None
         """The health report that names the exhausted resource, such as disk space, while the relay is suspended."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
-        self._problem = role.Report(
-            role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration"
-        )
+        self._problem = role.Report(role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration")
 
     async def start(self, params: core_params.IcParams, context: role.Context) -> None:
         """Load the relay's cached configuration and connect to the coordinator. If there is a configuration to
@@ -133,9 +131,7 @@ class IcRole:
             self._etcd.on_socket_problem = self._listeners.set_socket_problem
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        context.background(
-            functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
-        )
+        context.background(functools.partial(credentials.watch, self._local_state, layout, self._on_credentials))
 
     async def _start_relay(self) -> None:
         """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
@@ -148,9 +144,7 @@ class IcRole:
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, "") from problem
         me = self._local_state.subscriber_identity(messages.ChildKind.IC, context)
-        self._relay = state_machine.Relay(
-            me, content, body_cache, _accept_any_document, floor=cache.load().accepted
-        )
+        self._relay = state_machine.Relay(me, content, body_cache, _accept_any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._bundle_forwarder.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._local_state.driver_env(context), self._perform, cache)
@@ -181,9 +175,7 @@ class IcRole:
     async def _job_report(self, server: names.ServerId) -> job_messages.Report | None:
         def send(number: int, verb: str, data: bytes) -> None:
             assert self._driver is not None
-            self._driver.act(
-                self._machine.request_server(server, number, verb, data, self._context.clock.monotonic())
-            )
+            self._driver.act(self._machine.request_server(server, number, verb, data, self._context.clock.monotonic()))
 
         if self._without is not None:
             return None
@@ -240,9 +232,7 @@ class IcRole:
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, place) from problem
         self._listening = True
-        await self._former.follow(
-            runtime_former_addresses.from_document(self._context, self._context.view().body)
-        )
+        await self._former.follow(runtime_former_addresses.from_document(self._context, self._context.view().body))
         self._context.changed()
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
@@ -255,9 +245,7 @@ class IcRole:
         """
 
         def shown() -> enrollment.PresentedIdentity:
-            return enrollment.PresentedIdentity(
-                self._local_state.own.identity, self._content().trust.content.roots
-            )
+            return enrollment.PresentedIdentity(self._local_state.own.identity, self._content().trust.content.roots)
 
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         install = functools.partial(self._upward.ask, join_messages.INSTALL)
@@ -317,9 +305,7 @@ class IcRole:
         except operations.FAILURES as error:
             code, data = operations.failure(error)
         if self._driver is not None and machine is self._relay:  # a suspension ends all connections
-            self._driver.act(
-                machine.answer(request.link, request.id, code, data, self._context.clock.monotonic())
-            )
+            self._driver.act(machine.answer(request.link, request.id, code, data, self._context.clock.monotonic()))
 
     async def _response(self, verb: str, data: bytes) -> bytes:
         trace, read = operations.TRACE, operations.READ_ARTIFACT
@@ -397,9 +383,7 @@ class IcRole:
             self._driver.act(self._relay.drain(self._context.clock.monotonic()))
             with anyio.move_on_after(limits.DRAIN_S):
                 await self._drained.wait()
-            self._driver.act(
-                server_state.disconnect_children(self._relay.publisher, "the site relay is stopping")
-            )
+            self._driver.act(server_state.disconnect_children(self._relay.publisher, "the site relay is stopping"))
         self._artifacts.service.close_connections()
         with anyio.CancelScope(shield=True):
             await self._driver.close("the site relay is stopping")
@@ -496,9 +480,7 @@ def _load_cache(
     """
     keyring = signing.Keyring.from_trusted_bundle(local_state.first_trust, local_state.identity.cluster)
     try:
-        content = mirror.from_ledger(
-            {mirror.TRUST_KEY: local_state.first_trust, **cache.load().objects}, keyring
-        )
+        content = mirror.from_ledger({mirror.TRUST_KEY: local_state.first_trust, **cache.load().objects}, keyring)
     except errors.SignatureError as problem:
         _LOG.error("the relay's configuration cache failed verification", reason=problem.message)
         return mirror.Content(local_state.content.trust), None

@@ -1,4 +1,6 @@
-"""Runs the artifact cache of a site relay, which fetches missing artifacts and deletes those that are no longer needed."""
+"""Runs the artifact cache of a site relay, which fetches missing artifacts and deletes those that are no
+longer needed.
+"""
 
 import functools
 import pathlib
@@ -69,9 +71,7 @@ class RelayArtifacts:
         """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
         cache has no intact copy.
         """
-        if request.offset == 0 and not await self.artifact_cache.wait_for_pack(
-            request.digest, service.WAITING_S
-        ):
+        if request.offset == 0 and not await self.artifact_cache.wait_for_pack(request.digest, service.WAITING_S):
             if not self.artifact_cache.store.has(request.digest):
                 raise errors.NotFoundError("the site relay has no intact copy of the artifact")
             return holdings.ArtifactChunk()
@@ -97,9 +97,7 @@ class RelayArtifacts:
             if digest in self._pinned:
                 pinned[digest] = self._pinned[digest]
             elif body and (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
-                pinned[digest] = await anyio.to_thread.run_sync(
-                    _artifact_digests_in, body, self._context.site
-                )
+                pinned[digest] = await anyio.to_thread.run_sync(_artifact_digests_in, body, self._context.site)
         self._pinned = pinned
         return set().union(*pinned.values())
 

@@ -58,9 +58,7 @@ class RelayEtcd:
         """The report of a healthy relay whose port is close to a limit."""
         return None if self._usage is None else self._usage.warning
 
-    async def run(
-        self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int
-    ) -> None:
+    async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int) -> None:
         """Serve the relay's etcd port until cancelled."""
         try:
             from coordinator.api.etcd import forwarded_writes, replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
@@ -105,9 +103,7 @@ class RelayEtcd:
         self.problem = role.Report(role.Health.DEGRADED, code, detail)
         self._context.changed()
 
-    async def _renew_certificate_and_wait(
-        self, certificate: ws_certificate.CertificateManager, pause_s: float
-    ) -> None:
+    async def _renew_certificate_and_wait(self, certificate: ws_certificate.CertificateManager, pause_s: float) -> None:
         """Obtain a certificate for the etcd port if there is none or if renewal is due. Then sleep for `pause_s`
         seconds, unless the first certificate has just been obtained.
         """
@@ -123,11 +119,7 @@ class RelayEtcd:
 
         assert self._pair is not None
         own = self._local_state.own
-        pair = (
-            (own.identity.cert_pem, own.identity.key_pem)
-            if as_client
-            else (self._pair.certificate, self._pair.key)
-        )
+        pair = (own.identity.cert_pem, own.identity.key_pem) if as_client else (self._pair.certificate, self._pair.key)
         return listener.Tls(*pair, b"".join(own.roots))
 
     def _leader(self) -> "forwarded_writes.UpstreamCoordinator | None":
@@ -136,9 +128,7 @@ class RelayEtcd:
         view, uplink = self._context.view(), self._uplink()
         if uplink.parent is None:
             return None
-        served = (
-            etcd_relay.etcd_endpoints(site_reader.read(view.body, self._context.server)) if view.body else {}
-        )
+        served = etcd_relay.etcd_endpoints(site_reader.read(view.body, self._context.server)) if view.body else {}
         return forwarded_writes.UpstreamCoordinator(uplink.protocol, served.get(uplink.parent.server))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:

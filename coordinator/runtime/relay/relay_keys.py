@@ -63,9 +63,7 @@ class RelayKeys:
         """Return a degraded health report if the relay cannot store the published keys, and None otherwise."""
         if (problem := self.copy.problem) is None:
             return None
-        detail = (
-            f"the relay forwards published keys, but its own copy is out of date: {redaction.reason(problem)}"
-        )
+        detail = f"the relay forwards published keys, but its own copy is out of date: {redaction.reason(problem)}"
         return role.Report(role.Health.DEGRADED, errors.lacking(problem) or "cannot_store", detail)
 
     async def _run(self) -> None:

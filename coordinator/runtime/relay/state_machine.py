@@ -187,9 +187,7 @@ class Relay:
             self.table.record_acks(counted, acks[0][2], awaited if unanswered else 0)
         return self._after_acks(before, now)
 
-    def take_group(
-        self, shared: messages.AckState, parts: publisher.Parts, now: float
-    ) -> tuple[Output, ...] | None:
+    def take_group(self, shared: messages.AckState, parts: publisher.Parts, now: float) -> tuple[Output, ...] | None:
         """Handle the compact acks of servers that report the same progress (`shared`). The effect is the same as
         that of passing the complete acks to `take_acks`.
         """
@@ -225,9 +223,7 @@ class Relay:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
             denied = not self.publisher.may_send_request(link, frame.verb)
-            return (
-                (requests.not_allowed_response(link, frame),) if denied else self.asks.on_request(link, frame)
-            )
+            return (requests.not_allowed_response(link, frame),) if denied else self.asks.on_request(link, frame)
         if isinstance(frame, messages.Answer):
             return self.asks.on_response(link, frame)
         return self.publisher.handle(event, now)
@@ -258,9 +254,7 @@ class Relay:
         """Reconnect to the coordinator after a certificate renewal; see `Subscriber.redial`."""
         return tuple(self._process(self.subscriber.redial(now), now))
 
-    def answer(
-        self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
-    ) -> tuple[Output, ...]:
+    def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send the response to a request that the state machine reported earlier as a `RequestReceived` output."""
         return tuple(self._process(self.asks.answer(link, ask_id, code, data), now))
 
@@ -333,9 +327,7 @@ class Relay:
                 before, content = self.publisher.content, self.content
                 if content.target is not before.target:
                     self._expect_acks(before, content)
-                return self.publisher.publish(
-                    content, same_rights=_is_authorization_unchanged(before, content)
-                )
+                return self.publisher.publish(content, same_rights=_is_authorization_unchanged(before, content))
             case subscriber.HeartbeatReceived(raw):
                 self.publisher.set_heartbeat(raw)
             case subscriber.ParentConnected() | subscriber.ResendRequired():
@@ -369,9 +361,7 @@ class Relay:
         different revision.
         """
         expected_before = self._expected
-        self._expected = expected.ExpectedRevisions(
-            None if content.target is None else content.target.content
-        )
+        self._expected = expected.ExpectedRevisions(None if content.target is None else content.target.content)
         peers = {child.peer for child in self.publisher.children.values() if child.placed}
         if content.version != before.version:
             self._unanswered = peers
@@ -473,9 +463,7 @@ class Relay:
             return [request]
         if request.verb == operations.ACTIVITY.name:
             self._polls.expect(request.link, request.id, now)
-        child = self.publisher.newest_child_on_server(
-            names.ServerId(request.server), messages.ChildKind.SHELL
-        )
+        child = self.publisher.newest_child_on_server(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
 

@@ -37,9 +37,7 @@ class TimedRelay(stopwatch.TimedMachine):
                 times.setdefault(child.peer, at)
         return outputs
 
-    def take_group(
-        self, shared: messages.AckState, parts: publisher.Parts, now: float
-    ) -> tuple[object, ...] | None:
+    def take_group(self, shared: messages.AckState, parts: publisher.Parts, now: float) -> tuple[object, ...] | None:
         """Pass the compact acks of a group of servers to `Relay.take_group`, and record which servers became ready."""
         outputs, children = self._relay.take_group(shared, parts, now), self._children
         if stopwatch.is_ready(shared):

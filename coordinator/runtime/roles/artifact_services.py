@@ -107,13 +107,9 @@ class CoordinatorArtifacts:
 
     def _download_route(self) -> download.ArtifactSources:
         ctx = self._leader()
-        others = [
-            (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
-        ]
+        others = [(one.address, one.port) for one in self._coordinators() if one.server != self._context.server]
         return download.ArtifactSources(
-            artifact_services.own_admission(
-                self._known if ctx is None else ctx.state.content, self._local_state
-            ),
+            artifact_services.own_admission(self._known if ctx is None else ctx.state.content, self._local_state),
             others,
         )
 
@@ -131,9 +127,7 @@ class CoordinatorArtifacts:
     ) -> service.DownloadTerms:
         is_remote = client.site != self._context.site
         return service.DownloadTerms(
-            bandwidth.bytes_per_s(document.document, client.site)
-            if document is not None and is_remote
-            else None,
+            bandwidth.bytes_per_s(document.document, client.site) if document is not None and is_remote else None,
             may_replicate=any(one.server == client.name for one in self._coordinators()),
             uses_uplink=is_remote,
         )
@@ -169,33 +163,27 @@ class CoordinatorArtifacts:
         while True:
             await anyio.sleep(SYNC_S)
             if (ctx := self._leader()) is None:  # its backups have ended with its leadership
-                shutil.rmtree(
-                    pathlib.Path(self._context.server_directory, export.DIRECTORY), ignore_errors=True
-                )
+                shutil.rmtree(pathlib.Path(self._context.server_directory, export.DIRECTORY), ignore_errors=True)
             try:
                 records = (
-                    await catalogue.read(names_store)
-                    if ctx is None
-                    else dict(catalogue.from_context(ctx).records)
+                    await catalogue.read(names_store) if ctx is None else dict(catalogue.from_context(ctx).records)
                 )
             except errors.TiercastError as error:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)
                 continue
             in_backups = frozenset() if ctx is None else export.needed_artifacts(ctx)
-            await self.artifact_cache.remove_unused(
-                functools.partial(self._unused_digests, records, in_backups)
-            )
+            await self.artifact_cache.remove_unused(functools.partial(self._unused_digests, records, in_backups))
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.fetch_missing(self.artifact_cache, [(one.digest, one.name) for one in stored])
             await self._deduplicate()
 
     async def _deduplicate(self) -> None:
-        """Replace the copies in new artifacts with links. No artifact is removed in that time, because `run_sync_loop` waits."""
+        """Replace the copies in new artifacts with links. No artifact is removed in that time, because `run_sync_loop`
+        waits.
+        """
         unshared = await anyio.to_thread.run_sync(self.artifact_cache.store.unshared_digests)
         if unshared and self._context.clock.monotonic() >= self._share_at:
-            job = self.artifact_cache.start(
-                "share", lambda _job: self.artifact_cache.perform(worker.Task("share", ""))
-            )
+            job = self.artifact_cache.start("share", lambda _job: self.artifact_cache.perform(worker.Task("share", "")))
             await job.wait()
             if job.error is not None:
                 self._share_at = self._context.clock.monotonic() + SHARE_RETRY_S
@@ -211,9 +199,6 @@ class CoordinatorArtifacts:
         unused = [
             one.digest
             for one in local_artifacts
-            if one.digest not in needed
-            and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
+            if one.digest not in needed and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
-        return (
-            sorted(set(unused) - artifact_services.pinned_digests(_document(self._context))) if unused else []
-        )
+        return sorted(set(unused) - artifact_services.pinned_digests(_document(self._context))) if unused else []

@@ -26,9 +26,7 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
     ctx, turns = served.ctx, itertools.count()
 
     def own_endpoints() -> _Endpoints:
-        return _endpoints_of(
-            ctx.state.document.servers.get(context.server), context.address, port, active=True
-        )
+        return _endpoints_of(ctx.state.document.servers.get(context.server), context.address, port, active=True)
 
     def list_endpoints() -> _Endpoints:
         if ctx.recovery or not isinstance(ctx.store, store_port.External):
@@ -44,8 +42,8 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
 def assign_standbys(expanded: expansion.Expanded, active: names.ServerName, turn: int) -> _Endpoints:
     """Return the standbys for one client's reads, in an order that changes with each `turn`.
 
-    The active coordinator has all writes, locks and HTTPS requests, so it takes a share of the other reads only if there
-    is just one standby.
+    The active coordinator has all writes, locks and HTTPS requests, so it takes a share of the other reads only if
+    there is just one standby.
     """
     standbys = [
         _endpoints_of(
@@ -109,9 +107,7 @@ def _endpoints_of(entry: model.Server | None, address: str, port: int, *, active
     own = kv.Endpoint(host=address, port=port, active=active)
     if (public := public_addresses.of_server(entry)) is None:
         return (own,)
-    return own, kv.Endpoint(
-        host=public.host.removesuffix("."), port=public.ports.get("mic", port), active=active
-    )
+    return own, kv.Endpoint(host=public.host.removesuffix("."), port=public.ports.get("mic", port), active=active)
 
 
 def _tls(
@@ -125,9 +121,7 @@ def _tls(
         host_names = [context.server, *(host for host in hosts if host not in addresses)]
         key = certificates.new_key()
         public_key, wall = certificates.public_pem(key), context.clock.wall()
-        result = tls.https_context(
-            authority.issue_https(keys(), public_key, addresses, host_names, wall), key
-        )
+        result = tls.https_context(authority.issue_https(keys(), public_key, addresses, host_names, wall), key)
         result.minimum_version, result.num_tickets = ssl.TLSVersion.TLSv1_3, 0
         return result
 

@@ -49,9 +49,7 @@ class _Unavailable:
 class _LeaderPort:
     """The leader's port. `listen` opens the port of `server`, or raises `InUseError`."""
 
-    def __init__(
-        self, server: Closable, listen: Callable[[], Awaitable[object]], context: role.Context
-    ) -> None:
+    def __init__(self, server: Closable, listen: Callable[[], Awaitable[object]], context: role.Context) -> None:
         self.problem: role.Report | None = None
         self._server, self._listen, self._context = server, listen, context
         self._is_closed = False
@@ -122,11 +120,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
         members = etcd_relay.etcd_endpoints(served.ctx.state.expanded)
         addresses = sorted({context.address, *(one.host for one in members.values())})
         names = sorted({context.server, "localhost", *members})
-        if (
-            not issued
-            or issued[0][0] != (authority_keys.number, addresses, names)
-            or wall - issued[0][1] > RENEWED_S
-        ):
+        if not issued or issued[0][0] != (authority_keys.number, addresses, names) or wall - issued[0][1] > RENEWED_S:
             key = certificates.new_key()
             cert = authority.issue_https(authority_keys, certificates.public_pem(key), addresses, names, wall)
             issued[:] = [((authority_keys.number, addresses, names), wall, cert, key)]

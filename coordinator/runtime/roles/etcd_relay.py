@@ -93,9 +93,7 @@ class LeaderProxy:
         for outgoing connections, or None for any address. `wait` sleeps for a given time, and may return earlier if
         the leader has changed.
         """
-        self.problem: role.Report | None = role.Report(
-            role.Health.PROGRESSING, "starting", "opening the etcd port"
-        )
+        self.problem: role.Report | None = role.Report(role.Health.PROGRESSING, "starting", "opening the etcd port")
         """Why the port is closed, or None while the proxy listens."""
         self.on_changed: Callable[[], None] = lambda: None
         self._find = find
@@ -140,9 +138,7 @@ class LeaderProxy:
             reason = redaction.reason(problems.exceptions[0])
             detail = f"cannot listen at {address}:{number} for etcd's API: {reason}"
             if (report := role.Report(role.Health.DEGRADED, "port_taken", detail)) != self.problem:
-                _LOG.error(
-                    "cannot forward the etcd API to the active coordinator", port=number, reason=reason
-                )
+                _LOG.error("cannot forward the etcd API to the active coordinator", port=number, reason=reason)
                 self.problem = report
                 self.on_changed()
 
@@ -217,9 +213,7 @@ class LeaderProxy:
             self._forwarded[scope] = leader
             try:
                 with anyio.fail_after(CONNECT_S):
-                    leader_stream = await anyio.connect_tcp(
-                        leader.host, leader.port, local_host=self._local_host
-                    )
+                    leader_stream = await anyio.connect_tcp(leader.host, leader.port, local_host=self._local_host)
                 async with leader_stream, anyio.create_task_group() as tasks:
                     tasks.start_soon(client.send_to, leader_stream, scope)
                     await client.receive_from(leader_stream, scope)

@@ -214,9 +214,7 @@ class MicRole:
         if running is not None and running.mic.step_down_reason is None and not running.driver.failed.done():
             await running.mic.drain()
             running.driver.act(
-                server_state.disconnect_children(
-                    running.mic.ctx.master.publisher, "the coordinator is stopping"
-                )
+                server_state.disconnect_children(running.mic.ctx.master.publisher, "the coordinator is stopping")
             )
         if self._passing is not None:
             await self._passing.drain()
@@ -320,9 +318,7 @@ class MicRole:
         async with self._move.lock_directory():
             await self._store.close()
             self._move.copies.stop_probe_listener()
-            await anyio.to_thread.run_sync(
-                self._move.adopt_late_member if late else self._move.install_member
-            )
+            await anyio.to_thread.run_sync(self._move.adopt_late_member if late else self._move.install_member)
         await self._open_when_released()
         self._met = False
         self._reopened.set()
@@ -390,18 +386,14 @@ class MicRole:
             identity = self._local_state.own.identity
             if other is not None:
                 await self._mics.ensure_known(self._other[1], store)
-            self._authority = await authority_keys.load_newest(
-                store, self._local_state.root, identity, self._authority
-            )
+            self._authority = await authority_keys.load_newest(store, self._local_state.root, identity, self._authority)
         except engine.REFUSALS as problem:
             return role.Report(role.Health.DEGRADED, problem.code, problem.message)
         self._met = True
         if (await store.status()).sealed:
             return self._move.report()
         return (
-            None
-            if other is None
-            else role.Report(role.Health.HEALTHY, "standby", f"server {self._other[1]} is active")
+            None if other is None else role.Report(role.Health.HEALTHY, "standby", f"server {self._other[1]} is active")
         )
 
     def _failure_report(self, problem: errors.TiercastError) -> role.Report:
@@ -417,17 +409,15 @@ class MicRole:
         return role.Report(health, problem.code, problem.message)
 
     async def _become_leader(self, store: engine.MicStore) -> None:
-        """Make this coordinator the leader and start serving. Raises `LeadershipHeldError` if another coordinator holds the
-        leader lease. The errors of `startup.open_mic` are propagated.
+        """Make this coordinator the leader and start serving. Raises `LeadershipHeldError` if another coordinator holds
+        the leader lease. The errors of `startup.open_mic` are propagated.
         """
         context = self._context
         local_state = msgspec.structs.replace(server_state.load_for_role(context), own=self._local_state.own)
         identity = local_state.own.identity
         self._authority = await authority_keys.load_newest(store, local_state.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
-        from_0_1 = (
-            local_state.content.target is not None and local_state.content.target.published_mode is None
-        )
+        from_0_1 = local_state.content.target is not None and local_state.content.target.published_mode is None
         deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
@@ -462,9 +452,7 @@ class MicRole:
             _site_transports, served.ctx, leader_driver, key_publisher
         )
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
-        self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(
-            served, context, self._params.port
-        )
+        self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(served, context, self._params.port)
         await self._listen(leader_driver, served.handle_request, of_leader)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
         self._running = _LeaderServices(served, leader_driver, key_publisher, outboxes)
@@ -472,9 +460,7 @@ class MicRole:
         served.attach(leader_driver.act)
         leader_driver.start()
 
-    async def _listen(
-        self, new_driver: driver.Driver, respond: _Respond, more: _Handlers | None = None
-    ) -> None:
+    async def _listen(self, new_driver: driver.Driver, respond: _Respond, more: _Handlers | None = None) -> None:
         self._driver = new_driver  # `stop` closes it from here on
         join = functools.partial(respond, join_messages.JOIN, permissions.JOIN_ENDPOINT)
         install = functools.partial(respond, join_messages.INSTALL, permissions.JOIN_ENDPOINT)
@@ -497,9 +483,7 @@ class MicRole:
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)
         )
-        await self._former.follow(
-            runtime_former_addresses.from_document(self._context, self._context.view().body)
-        )
+        await self._former.follow(runtime_former_addresses.from_document(self._context, self._context.view().body))
 
     def _join_credentials(self) -> enrollment.PresentedIdentity:
         """Return the certificate and CAs to present to joining machines."""
@@ -614,8 +598,10 @@ class MicRole:
         running.
         """
         served = control_socket.Handlers(
-            store.member, lambda: self._report_leadership().code or "active", store.status, store.snapshot, self._handle_key_rotation,
-            self._reset_password, self._rollback, self._get_rollout_state, functools.partial(self._raise_level, store), self._prepare_store_move,
+            store.member, lambda: self._report_leadership().code or "active", store.status, store.snapshot,
+            self._handle_key_rotation,
+            self._reset_password, self._rollback, self._get_rollout_state, functools.partial(self._raise_level, store),
+            self._prepare_store_move,
             lambda: () if self._reads is None else self._reads.metrics(),
         )  # fmt: skip
         path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)

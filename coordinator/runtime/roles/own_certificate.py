@@ -76,7 +76,5 @@ class OwnCertificate:
 
 
 def _certificate_host_names(pem: bytes) -> frozenset[str]:
-    result = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(
-        x509.SubjectAlternativeName
-    )
+    result = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.SubjectAlternativeName)
     return frozenset(name.lower() for name in result.value.get_values_for_type(x509.DNSName))

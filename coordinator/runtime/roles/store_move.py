@@ -45,9 +45,7 @@ class StoreMove:
         layout: settings.ServerDirectoryLayout,
         clock: effects.Clock,
     ) -> None:
-        self.copies = copies.CopyServer(
-            local_state.identity.cluster, local_state.own, clock, self._copy_source
-        )
+        self.copies = copies.CopyServer(local_state.identity.cluster, local_state.own, clock, self._copy_source)
         self.copies.late = self._late_join_data
         self._local_state = local_state
         self._layout = layout
@@ -83,9 +81,7 @@ class StoreMove:
         encrypted_keys = store.local(keys.encrypted_ca_keys_key(server))
         return copies.LateJoin(store.member_ids, b"" if encrypted_keys is None else encrypted_keys.value)
 
-    async def _etcd_settings_message(
-        self, store: engine.MicStore, server: names.ServerId
-    ) -> copies.EtcdStoreNotice:
+    async def _etcd_settings_message(self, store: engine.MicStore, server: names.ServerId) -> copies.EtcdStoreNotice:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
@@ -135,9 +131,7 @@ class StoreMove:
                 functools.partial(self._etcd_settings_message, store),
             )
         if self._ended is None and self._store is not None:
-            self._ended = next_group.load_previous_group(
-                self._layout, self._local_state.identity.cluster, store.member
-            )
+            self._ended = next_group.load_previous_group(self._layout, self._local_state.identity.cluster, store.member)
 
     async def remove_old_group(self) -> None:
         """Wait until the store move is complete, and then remove the files of the previous Raft group."""
@@ -198,9 +192,7 @@ class StoreMove:
         directory at the same time.
         """
         with contextlib.ExitStack() as stack:
-            await anyio.to_thread.run_sync(
-                stack.enter_context, next_group.lock_directory(self._layout, wait=True)
-            )
+            await anyio.to_thread.run_sync(stack.enter_context, next_group.lock_directory(self._layout, wait=True))
             yield
 
     def install_member(self) -> None:
@@ -216,9 +208,7 @@ class StoreMove:
         """
         servers = [member_id.server for member_id in self._next_members()]
         missing = tuple(
-            server
-            for server in servers
-            if server != self._own_server_id and not self._has_complete_copy(server)
+            server for server in servers if server != self._own_server_id and not self._has_complete_copy(server)
         )
         if 2 * (len(servers) - len(missing)) <= len(servers):
             self._since = 0.0
@@ -239,9 +229,7 @@ class StoreMove:
         """
         self._over, self.waits = True, False
 
-    async def interim_publisher(
-        self, now: passing_on.HandoverServer | None
-    ) -> passing_on.HandoverServer | None:
+    async def interim_publisher(self, now: passing_on.HandoverServer | None) -> passing_on.HandoverServer | None:
         """Return the service that distributes the configuration while the store is moving, or None if no such
         service should run now. The service sends the last document of the old Raft group to connecting servers.
 
@@ -251,9 +239,7 @@ class StoreMove:
         """
         if now is not None and not self._over:
             return now
-        alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {
-            self._own_server_id
-        }
+        alone = self._ended is None or {member_id.server for member_id in self._next_members()} == {self._own_server_id}
         self.waits = not self._over and not alone and bool(self.members_still_copying())
         if self._over or alone or self.waits:
             return None

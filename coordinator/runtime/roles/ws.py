@@ -76,9 +76,7 @@ class WsRole:
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, "") from problem
         me = self._local_state.subscriber_identity(messages.ChildKind.WS, context)
-        self._link = link = mic_client.Upstream(
-            me, self._local_state.content, self._local_state.driver_env(context)
-        )
+        self._link = link = mic_client.Upstream(me, self._local_state.content, self._local_state.driver_env(context))
         link.start(server_state.coordinator_addresses(self._local_state, context.view().body))
         self._certificate = ws_certificate.CertificateManager(context, self._local_state, link)
         pair = self._certificate.load_saved() or self._certificate.issue_locally()
@@ -89,9 +87,7 @@ class WsRole:
         context.background(self._monitor_long_poll_load)
         context.background(self._keep_certificate_current)
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        context.background(
-            functools.partial(credentials.watch, self._local_state, layout, self._on_credentials)
-        )
+        context.background(functools.partial(credentials.watch, self._local_state, layout, self._on_credentials))
 
     def _on_credentials(self, current: credentials.Credentials) -> None:
         assert self._link is not None
@@ -185,9 +181,7 @@ class WsRole:
             self._ends.labels("own").set(self._own_certificate.expires_at)
         until, expiry = self._own_certificate.expires_at, ""
         if until is not None and until < self._context.clock.wall() + EXPIRY_WARNING_S:
-            expiry = (
-                f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d}"
-            )
+            expiry = f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d}"
         if expiry != self._expiry:
             self._expiry = expiry
             self._context.changed()

@@ -102,9 +102,7 @@ class CertificateManager:
         try:
             key_matches = certificates.public_pem(key) == _public_key_pem(certificate)
             is_valid = (
-                key_matches
-                and self._has_trusted_issuer(certificate)
-                and pair.is_valid_at(self._context.clock.wall())
+                key_matches and self._has_trusted_issuer(certificate) and pair.is_valid_at(self._context.clock.wall())
             )
             return pair if is_valid and pair.covers(self.addresses) else None
         except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as error:
@@ -143,9 +141,7 @@ class CertificateManager:
             operations.WS_CERTIFICATE.name, msgspec.json.encode(ws_certificate.CertificateRequest(request))
         )
         if code:
-            raise errors.NoCoordinatorError(
-                f"the coordinator did not issue an HTTPS certificate (error code {code})"
-            )
+            raise errors.NoCoordinatorError(f"the coordinator did not issue an HTTPS certificate (error code {code})")
         try:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
             certificate_pem = issued.certificate_pem.encode()
@@ -174,9 +170,7 @@ class CertificateManager:
 
     def needs_renewal(self, pair: CertKeyPair) -> bool:
         """Return whether the certificate must be replaced."""
-        is_from_current_ca = certificates.is_signed_by(
-            pair.certificate, self._local_state.own.identity.ca_pem
-        )
+        is_from_current_ca = certificates.is_signed_by(pair.certificate, self._local_state.own.identity.ca_pem)
         return (
             not is_from_current_ca
             or not pair.is_in_first_half_of_life(self._context.clock.wall())

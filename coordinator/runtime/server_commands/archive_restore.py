@@ -66,20 +66,17 @@ def restore(
     manifest, stored, missing = _read_and_verify_archive(request, say)
     created = dt.datetime.fromtimestamp(manifest.created, dt.UTC)
     show(
-        f"archive   server {manifest.server}, revision {manifest.version.revision}, {wording.format_time(created.timestamp())}"
+        f"archive   server {manifest.server}, revision {manifest.version.revision}, "
+        f"{wording.format_time(created.timestamp())}"
     )
     if missing:
         show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")
     with _restore_lock(root), staging.stage_files(root) as stage:
         # What increments share is unknown until they are unpacked, and each import checks the free space again.
         sizes = [0, *(one.size_bytes for one in manifest.artifacts)]
-        store.check_space(
-            root, manifest.snapshot_bytes + (max(sizes) if manifest.has_increments else sum(sizes))
-        )
+        store.check_space(root, manifest.snapshot_bytes + (max(sizes) if manifest.has_increments else sum(sizes)))
         key_backup.write_identity(stage, manifest.identity)
-        env = handover.StoreEnv(
-            settings.ServerDirectoryLayout(stage.root), clock.SystemClock(), clock.SystemRandom()
-        )
+        env = handover.StoreEnv(settings.ServerDirectoryLayout(stage.root), clock.SystemClock(), clock.SystemRandom())
         listening = recovery.ListenOptions(
             request.listen_s, functools.partial(_restored_server_address, request.address)
         )

@@ -82,9 +82,7 @@ def initialise(
     return BootstrapResult(cluster, server_id, keys.ca_pem, token)
 
 
-def _write_initial_config_cache(
-    root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId
-) -> None:
+def _write_initial_config_cache(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
     content = bootstrap.verify_seed(seed, cluster)
     cache = ledger.ConfigCache(disk.DirectoryDisk(root.root / "ledger"))
     cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())

@@ -22,15 +22,11 @@ def _check_writable(path: pathlib.Path) -> None:
         contexts.change(path, lambda known: known)
     except OSError as problem:
         hint = f"set {contexts.VARIABLE} to use a different file"
-        raise errors.UsageError(
-            f"{path} cannot be written: {redaction.reason(problem)}", hint=hint
-        ) from problem
+        raise errors.UsageError(f"{path} cannot be written: {redaction.reason(problem)}", hint=hint) from problem
 
 
 @click.command()
-@click.option(
-    "--dir", "directory", default=None, help="Directory of the new server (default /var/lib/tiercast)."
-)
+@click.option("--dir", "directory", default=None, help="Directory of the new server (default /var/lib/tiercast).")
 @click.option("--name", default=None, help="Name of this server [default: the host name].")
 @click.option(
     "--address",
@@ -47,9 +43,7 @@ def _check_writable(path: pathlib.Path) -> None:
     show_default=True,
     help="Name of the master domain. The name cannot be changed later.",
 )
-@click.option(
-    "--fqdn", default=None, help="Fully qualified name of the master domain [default: DOMAIN.example]."
-)
+@click.option("--fqdn", default=None, help="Fully qualified name of the master domain [default: DOMAIN.example].")
 @click.option(
     "--context",
     default=None,
@@ -112,17 +106,13 @@ def init(  # noqa: PLR0913 one parameter per option
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     name, address = _server_name_or_default(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
-    wanted = bootstrap.FirstServerOptions(
-        name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn
-    )
+    wanted = bootstrap.FirstServerOptions(name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn)
     document = bootstrap.validate_document(bootstrap.basic_document(wanted))
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
     etcd_access = engine.access_from_options(store, store_ca, store_user_file, store_cert, store_key)
     existed = layout.root.exists()
-    result = bootstrap.initialise(
-        layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access
-    )
+    result = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access)
     url = f"https://{f'[{address}]' if ':' in address else address}:{limits.PORT_WS}"
     try:
         contexts.write_context(path, context or name, url, result.ca_pem, result.token.text)
@@ -153,9 +143,7 @@ def _address(given: str | None) -> str:
         return given
     address = init_defaults.address(machine_addresses.ipv4() or machine_addresses.ipv6())
     if address == init_defaults.LOOPBACK:
-        click.echo(
-            "warning: this machine has only a loopback address, so no other machine can join", err=True
-        )
+        click.echo("warning: this machine has only a loopback address, so no other machine can join", err=True)
     return address
 
 

@@ -89,9 +89,7 @@ def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
         raise errors.DamagedError("the backup contains keys from two different systems")
 
 
-def restore_trying_passphrases(
-    layout: settings.ServerDirectoryLayout, file: bytes, readings: Sequence[str]
-) -> Backup:
+def restore_trying_passphrases(layout: settings.ServerDirectoryLayout, file: bytes, readings: Sequence[str]) -> Backup:
     """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,
     which are tried in order. Raises the same errors as `restore`.
     """
@@ -111,7 +109,5 @@ def _decode_backup(data: bytes) -> Backup:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(f"the backup cannot be read: {redaction.reason(error)}") from error
     if backup.format != FORMAT:
-        raise errors.DamagedError(
-            f"the backup has an unsupported format: {backup.format} (expected {FORMAT})"
-        )
+        raise errors.DamagedError(f"the backup has an unsupported format: {backup.format} (expected {FORMAT})")
     return backup

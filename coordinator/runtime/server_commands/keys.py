@@ -55,12 +55,8 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
     backup = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
-    click.echo(
-        f"exported  {output}  cluster {backup.cluster}  server {backup.server_id}  {len(backup.files)} files"
-    )
-    click.echo(
-        "keep the backup file and the passphrase in separate places, and not on this machine", err=True
-    )
+    click.echo(f"exported  {output}  cluster {backup.cluster}  server {backup.server_id}  {len(backup.files)} files")
+    click.echo("keep the backup file and the passphrase in separate places, and not on this machine", err=True)
     click.echo("to learn how to restore the backup, run: tiercast server import-keys --help", err=True)
 
 
@@ -86,7 +82,5 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     )
     click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)
-    click.echo(
-        f"  tiercast store recover --dir {layout.quoted_root} --ask ADDRESS   (any running server)", err=True
-    )
+    click.echo(f"  tiercast store recover --dir {layout.quoted_root} --ask ADDRESS   (any running server)", err=True)
     click.echo(f"  tiercast server run --dir {layout.quoted_root}", err=True)

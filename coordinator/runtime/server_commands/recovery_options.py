@@ -19,11 +19,11 @@ REVISION = click.option(
     type=revision_number.Revision(),
     default=None,
     metavar="N",
-    help="Adopt this revision instead of the newest one that is found. Servers that run a newer revision go back to it.",
+    help=(
+        "Adopt this revision instead of the newest one that is found. Servers that run a newer revision go back to it."
+    ),
 )
-YES = click.option(
-    "--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation."
-)
+YES = click.option("--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation.")
 
 
 def listen_option(default: str | None) -> Callable[[_Command], _Command]:
@@ -43,9 +43,7 @@ def print_progress(line: str) -> None:
     click.echo(line, err=True)
 
 
-def confirm_recovery(
-    result: "recovery.SearchResult", revision: int | None, *, yes: bool
-) -> "recovery.SearchResult":
+def confirm_recovery(result: "recovery.SearchResult", revision: int | None, *, yes: bool) -> "recovery.SearchResult":
     """Print what the recovery will do, and return the result with the revision that the operator has confirmed.
     Raises `UsageError` if there is no terminal to ask on.
     """

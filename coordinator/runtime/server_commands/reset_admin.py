@@ -21,10 +21,10 @@ from coordinator.support import decoding
     show_default=True,
     help="Name of the administrator. The account is created if it does not exist.",
 )
+@click.option("--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin.")
 @click.option(
-    "--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin."
+    "--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
 )
-@click.option("--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).")  # fmt: skip
 @yes_option.accepted
 def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """Reset an administrator's password when nobody can log in.
@@ -62,7 +62,5 @@ def _read_new_password(name: str, *, from_stdin: bool) -> str:
             "cannot prompt for the password without a terminal",
             hint="pass the password on standard input with --password-stdin",
         )
-    password: str = click.prompt(
-        f"new password for {name}", hide_input=True, confirmation_prompt="again", err=True
-    )
+    password: str = click.prompt(f"new password for {name}", hide_input=True, confirmation_prompt="again", err=True)
     return decoding.normalize_nfc(password)

@@ -59,6 +59,4 @@ def restore(  # noqa: PLR0913 one parameter per option
         click.echo,
         recovery_options.print_progress,
     )
-    click.echo(
-        f"next: tiercast server run{settings.dir_option(directory)}; then check `tiercast status`", err=True
-    )
+    click.echo(f"next: tiercast server run{settings.dir_option(directory)}; then check `tiercast status`", err=True)

@@ -38,7 +38,10 @@ class WaitLevel(enum.StrEnum):
 @click.option(
     "--local",
     is_flag=True,
-    help="Use the active coordinator on this machine. This option is required. To roll back through the API, use `tiercast rollback`.",
+    help=(
+        "Use the active coordinator on this machine. This option is required. To roll back through the API, use "
+        "`tiercast rollback`."
+    ),
 )
 @click.option(
     "--to",
@@ -70,7 +73,8 @@ class WaitLevel(enum.StrEnum):
     help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
 )
 def rollback(  # noqa: PLR0913 one parameter per option
-    *, local: bool, to: int | None, yes: bool, dry_run: bool, level: str, timeout: str, message: str, directory: str | None
+    *, local: bool, to: int | None, yes: bool, dry_run: bool, level: str, timeout: str, message: str,
+    directory: str | None
 ) -> int:  # fmt: skip
     """Undo the last change when no administrator can connect.
 
@@ -82,9 +86,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
             hint="to roll back through the HTTP API, run `tiercast rollback`",
         )
     if not (yes or dry_run or sys.stdin.isatty()):
-        raise errors.UsageError(
-            "the rollback needs confirmation, but there is no terminal", hint="confirm with --yes"
-        )
+        raise errors.UsageError("the rollback needs confirmation, but there is no terminal", hint="confirm with --yes")
     timeout_s = durations.parse_seconds(timeout)
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     client = _ControlClient(layout.socket(control_socket.NAME))
@@ -227,7 +229,10 @@ def _print_message(line: str) -> None:
 
 def _status_line(view: apitypes_base.RolloutView) -> str:
     """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
-    line = f"{view.state}: revision {view.version.revision} ({wording.format_servers_ready(view.ready, view.reachable, view.asked)})"
+    line = (
+        f"{view.state}: revision {view.version.revision} "
+        f"({wording.format_servers_ready(view.ready, view.reachable, view.asked)})"
+    )
     for label, servers in (("waiting for", view.blocking), ("absent", view.absent)):
         if servers and view.state != "converged":
             lines = [

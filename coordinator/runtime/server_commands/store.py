@@ -67,9 +67,7 @@ def store() -> None:
 def _store(directory: str | None) -> "inspect.StoreCommands":
     from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
 
-    return etcd.store_commands_for(
-        settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
-    )
+    return etcd.store_commands_for(settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir))
 
 
 @store.command()
@@ -208,13 +206,9 @@ def join(file: pathlib.Path, directory: str | None) -> None:
         click.echo(line)
     if content.etcd is not None:
         return
-    click.echo(
-        "serving   until a revision assigns the mic role to this server (safe to interrupt and run again)"
-    )
+    click.echo("serving   until a revision assigns the mic role to this server (safe to interrupt and run again)")
     version = anyio.run(handover.serve_until_role_assigned, env)
-    click.echo(
-        f"assigned  {version} assigns the mic role to this server; the coordinator now takes over the store"
-    )
+    click.echo(f"assigned  {version} assigns the mic role to this server; the coordinator now takes over the store")
 
 
 @store.command()
@@ -239,8 +233,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     for line in rejoin.rejoin(_store_env(directory), file):
         click.echo(line)
     click.echo(
-        f"next: tiercast server run{settings.dir_option(directory)}; follow the progress with "
-        "`tiercast store status`",
+        f"next: tiercast server run{settings.dir_option(directory)}; follow the progress with `tiercast store status`",
         err=True,
     )
 
@@ -269,8 +262,7 @@ def _store_env(directory: str | None) -> "handover.StoreEnv":
 @click.option(
     "--into",
     metavar="ENGINE",
-    help="Recover into this backend: `raft` or etcd://host:port[,host:port]/prefix [default: "
-    "the current backend].",
+    help="Recover into this backend: `raft` or etcd://host:port[,host:port]/prefix [default: the current backend].",
 )
 @_CA
 @_USER
@@ -321,9 +313,7 @@ def recover(  # noqa: PLR0913 one parameter per option
         etcd.check_prefix_owner(etcd_access, current_store.cluster)
     env = _store_env(directory)
     if yes or sys.stdin.isatty():
-        lock.DirectoryLock(
-            env.layout.root
-        ).release()  # refuses at once, and not after the wait for other servers
+        lock.DirectoryLock(env.layout.root).release()  # refuses at once, and not after the wait for other servers
     listening = None if listen_s is None else recovery.ListenOptions(listen_s)
     result = recovery.find_newest_config(
         env, file, addresses, etcd_access, recovery_options.print_progress, listen=listening

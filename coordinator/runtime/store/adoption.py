@@ -178,9 +178,7 @@ def _sign_in_new_generation(
         revision=version.revision,
         digest=model.digest(result.body),
         size_bytes=len(result.body),
-        message=f"{message}; {result.server} moved to {result.address}"
-        if result.has_new_address
-        else message,
+        message=f"{message}; {result.server} moved to {result.address}" if result.has_new_address else message,
         issued=wall,
     )
     target = objects.Target(
@@ -197,9 +195,7 @@ def _sign_in_new_generation(
         window=_recovered_restart_policy(result, wall),
         recovered=result.recovered_serials,
         freezes=holds.freezes_for_target(result.holds(wall), wall),
-        applications=recovered_limits.applications(
-            old_target, holds.freezes_for_target(result.holds(wall), wall)
-        ),
+        applications=recovered_limits.applications(old_target, holds.freezes_for_target(result.holds(wall), wall)),
     )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     return signed, signed_revision.sign_target(signer, target, signed)
@@ -227,8 +223,7 @@ def _corrected_admissions(
     """
     own_key = certificates.key_digest(certificates.private_key(identity.key_pem).public_key())
     changed = {
-        admission.server_id: admission
-        for admission in state_membership.updates_on_activation(content, expanded)
+        admission.server_id: admission for admission in state_membership.updates_on_activation(content, expanded)
     }
     for server, signed in content.admissions.items():
         admission = changed.get(server, signed.content)
@@ -239,9 +234,7 @@ def _corrected_admissions(
     return state_membership.assign_serials(content, tuple(changed.values()))
 
 
-def _signer(
-    root: effects.Disk, identity: authority.Identity, result: recovery.SearchResult
-) -> signing.Signer:
+def _signer(root: effects.Disk, identity: authority.Identity, result: recovery.SearchResult) -> signing.Signer:
     """Return a signer for the newest signing key. The key comes either from the server's directory, or from the
     encrypted copy that the store keeps for this server.
 
@@ -252,14 +245,11 @@ def _signer(
     if sealed is not None:
         with contextlib.suppress(errors.DamagedError):  # encrypted for a previous key of this server
             opened = sealing.decrypt(identity.key_pem, sealed.value, identity.server_id)
-            authority_keys = max(
-                authority_keys, authority.Authority.decode(opened), key=lambda one: one.number
-            )
+            authority_keys = max(authority_keys, authority.Authority.decode(opened), key=lambda one: one.number)
     signer = authority_keys.signer()
     if signer.key_id not in {key.id for key in trust.keys}.difference(trust.retired):
         raise errors.IdentityError(
-            "the cluster no longer trusts this server's signing key, because the key was rotated; "
-            "nothing was changed",
+            "the cluster no longer trusts this server's signing key, because the key was rotated; nothing was changed",
             hint="import a backup that `tiercast server export-keys` made after the rotation, or pass a "
             "--snapshot that was taken after the rotation",
         )
@@ -270,9 +260,7 @@ def _recovery_message(version: names.Version, former: str) -> str:
     return f"recovered from {version}: {former}" if former else f"recovered from {version}"
 
 
-def _recovered_trust_bundle(
-    result: recovery.SearchResult, signer: signing.Signer, version: names.Version
-) -> bytes:
+def _recovered_trust_bundle(result: recovery.SearchResult, signer: signing.Signer, version: names.Version) -> bytes:
     """Return the newest trust bundle that the recovery found. If other sources have revoked further servers or retired
     further keys, the bundle is signed again with those.
     """

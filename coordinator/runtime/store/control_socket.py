@@ -109,9 +109,7 @@ class Handlers(msgspec.Struct, frozen=True):
     """Returns the metrics of a standby that serves reads."""
 
 
-async def serve(
-    path: str, served: Handlers, on_problem: Callable[[str], None] = lambda _problem: None
-) -> None:
+async def serve(path: str, served: Handlers, on_problem: Callable[[str], None] = lambda _problem: None) -> None:
     """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. While the
     socket cannot be opened, `on_problem` receives the reason.
     """
@@ -141,9 +139,7 @@ async def _handle_line(served: Handlers, line: bytes) -> ControlResponse:
     except OSError as problem:
         prefix = f"{problem.filename}: " if problem.filename else ""
         hint = (
-            "free some space on that disk, or write to another disk"
-            if errors.lacking(problem) == "disk_full"
-            else ""
+            "free some space on that disk, or write to another disk" if errors.lacking(problem) == "disk_full" else ""
         )
         return ControlResponse("internal", prefix + redaction.reason(problem), hint)
     except msgspec.MsgspecError as problem:

@@ -87,13 +87,7 @@ class ArtifactList(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 Frame = (
-    copying.BeginState
-    | copying.StateChunk
-    | copying.Entries
-    | CopyRefused
-    | EtcdStoreNotice
-    | LateJoin
-    | ArtifactList
+    copying.BeginState | copying.StateChunk | copying.Entries | CopyRefused | EtcdStoreNotice | LateJoin | ArtifactList
 )
 FRAME = msgspec.msgpack.Decoder(Frame)
 _PROGRESS_DECODER = msgspec.msgpack.Decoder(CopyProgress)
@@ -148,9 +142,7 @@ class CopyServer:
         reported recently.
         """
         known = self._taking.get(server)
-        return (
-            None if known is None or known.heard + REPORT_MAX_AGE_S < self._clock.monotonic() else known.said
-        )
+        return None if known is None or known.heard + REPORT_MAX_AGE_S < self._clock.monotonic() else known.said
 
     async def accept_probes(self, address: str) -> None:
         """Listen on the Raft port, so that future members can check that they can reach this server. This is only
@@ -158,11 +150,7 @@ class CopyServer:
         the port cannot be opened.
         """
         copy_source = self._gives()
-        if (
-            self._probe_listener is None
-            and copy_source is not None
-            and len(copy_source.source().members) == 1
-        ):
+        if self._probe_listener is None and copy_source is not None and len(copy_source.source().members) == 1:
             self._probe_listener = await probe.listen(address, limits.PORT_RAFT, self._own)
 
     def stop_probe_listener(self) -> None:
@@ -223,9 +211,7 @@ class CopyServer:
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
 
-    async def _announce_artifacts(
-        self, stream: streams.Stream, announced: tuple[tuple[str, str], ...]
-    ) -> None:
+    async def _announce_artifacts(self, stream: streams.Stream, announced: tuple[tuple[str, str], ...]) -> None:
         """Send the updated artifact list to a server that is copying the store, whenever an artifact is uploaded or
         removed.
         """

@@ -65,10 +65,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
         loaded, items, inspected = self._load_for_restore(file)
 
         async def act(store: etcd.EtcdStore) -> None:
-            if (
-                await administration.read_guard(store.gateway, self.used.address.prefix, self.cluster)
-                is not None
-            ):
+            if await administration.read_guard(store.gateway, self.used.address.prefix, self.cluster) is not None:
                 raise errors.InUseError(
                     f"etcd already has a store under {self.used.address.prefix}",
                     hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
@@ -90,24 +87,16 @@ def store_commands_for(layout: settings.ServerDirectoryLayout) -> inspect.StoreC
     """
     raft_store = inspect.store_commands_for(layout)
     etcd_access = engine.load_etcd_settings(disk.DirectoryDisk(layout.root))
-    return (
-        raft_store
-        if etcd_access is None
-        else EtcdCommands(raft_store.layout, raft_store.identity, etcd_access)
-    )
+    return raft_store if etcd_access is None else EtcdCommands(raft_store.layout, raft_store.identity, etcd_access)
 
 
-def run_with_store(
-    used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]
-) -> R:
+def run_with_store(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
     """Connect to the store in etcd, call the async function `act` with the store, and return the function's result.
     A missing store is not created.
     """
 
     async def main() -> R:
-        async with etcd.EtcdStore(
-            used, cluster, clock.SystemClock(), clock.SystemRandom(), create=False
-        ) as store:
+        async with etcd.EtcdStore(used, cluster, clock.SystemClock(), clock.SystemRandom(), create=False) as store:
             store.gateway.patience_s = limits.CONNECT_PATIENCE_S
             return await act(store)
 
@@ -133,9 +122,7 @@ def replace_store(used: access.Access, cluster: names.ClusterId, state: mvcc.Sta
     keys remain, or an empty string if there was no store.
     """
     items = tuple(item for _key, item in state.keys.pairs())
-    before = run_with_store(
-        used, cluster, lambda store: store.replace_content(items, state.level, state.revision)
-    )
+    before = run_with_store(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
 
 
@@ -179,9 +166,7 @@ def set_coordinators(
         servers = await handover.resolve_server_ids(store, local_state, wanted)
         puts = [commands.put(keys.member(server), b"") for server in servers.values()]
         current_members = (await store.scan(keys.MEMBERS)).items
-        deletes = [
-            commands.delete(item.key) for item in current_members if item.key not in {put.key for put in puts}
-        ]
+        deletes = [commands.delete(item.key) for item in current_members if item.key not in {put.key for put in puts}]
         await store.commit(commands.Txn(success=(*puts, *deletes)))
         return servers
 

@@ -73,9 +73,7 @@ def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
         if entry.kind == log.COMMAND:
             state, _result = mvcc.apply(state, commands.decode(entry.data))
     size = sum(len(directory.read(name)) for name in directory.names())
-    return MemberImage(
-        recovered.identity, recovered.term, recovered.vote, held_log.last, state, records, size
-    )
+    return MemberImage(recovered.identity, recovered.term, recovered.vote, held_log.last, state, records, size)
 
 
 def load_snapshot(file: pathlib.Path) -> snapshot.LoadedSnapshot:

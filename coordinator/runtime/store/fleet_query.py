@@ -119,9 +119,7 @@ async def _query(
         server_state.check_readable,
         own=local_state.identity.server_id,
     )
-    me = subscriber.Me(
-        local_state.identity.cluster, messages.ChildKind.SHELL, "", local_state.identity.server_id
-    )
+    me = subscriber.Me(local_state.identity.cluster, messages.ChildKind.SHELL, "", local_state.identity.server_id)
     machine = _RecordingSubscriber(subscriber.Subscriber(me, verifier, boot=0))
     finished = anyio.Event()
 
@@ -142,8 +140,6 @@ async def _query(
     if not machine.shown:
         return None
     own = mirror.verify(machine.shown, verifier.keyring)
-    assert isinstance(own, mirror.SignedAdmission), (
-        "a subscriber only accepts a parent that has a membership record"
-    )
+    assert isinstance(own, mirror.SignedAdmission), "a subscriber only accepts a parent that has a membership record"
     body = body_cache.get(verifier.content.digest) if verifier.content.target is not None else None
     return QueryResult(own.content.name, verifier.content, body, own)

@@ -78,9 +78,7 @@ def decode(data: bytes) -> HandoverContent:
     """Decode a handover file. Raises `DamagedError` if the file is invalid, and `NewerError` if a newer version
     wrote it.
     """
-    format_number.check_supported(
-        "the file from `tiercast store members`", format_number.read_version(data), _FORMAT
-    )
+    format_number.check_supported("the file from `tiercast store members`", format_number.read_version(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -88,18 +86,14 @@ def decode(data: bytes) -> HandoverContent:
             f"the handover file is damaged or was not written by `tiercast store members`: {redaction.reason(error)}"
         ) from error
     if file.format != _FORMAT:
-        raise errors.DamagedError(
-            f"the handover file has an unsupported format: {file.format} (expected {_FORMAT})"
-        )
+        raise errors.DamagedError(f"the handover file has an unsupported format: {file.format} (expected {_FORMAT})")
     return file.content
 
 
 # --- the old group --------------------------------------------------------------------------------------------------
 
 
-def hand_over(
-    ground: StoreEnv, wanted: dict[names.ServerName, str], output: pathlib.Path | None
-) -> Iterator[str]:
+def hand_over(ground: StoreEnv, wanted: dict[names.ServerName, str], output: pathlib.Path | None) -> Iterator[str]:
     """Hand the store over to the `wanted` members, and yield the output lines.
 
     Raises `UsageError` or `RefusedError` if the request is not acceptable, `NotFoundError` if the store or a
@@ -119,11 +113,7 @@ def hand_over(
     if set(wanted.items()) == _member_names_and_addresses(image):
         yield "done      the store already has these members"
         return
-    if (
-        output is not None
-        and output.exists()
-        and not _is_from_interrupted_handover(output, image.state.sealed)
-    ):
+    if output is not None and output.exists() and not _is_from_interrupted_handover(output, image.state.sealed):
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
@@ -211,9 +201,7 @@ def _admissions(image: files.MemberImage) -> list[mirror.SignedAdmission]:
     if keys.TRUST not in values:
         return []
     keyring = signing.Keyring.from_trusted_bundle(values[keys.TRUST], image.identity.cluster)
-    signed = [
-        mirror.verify(value, keyring) for key, value in values.items() if key.startswith(keys.ADMISSIONS)
-    ]
+    signed = [mirror.verify(value, keyring) for key, value in values.items() if key.startswith(keys.ADMISSIONS)]
     return [admission for admission in signed if isinstance(admission, mirror.SignedAdmission)]
 
 
@@ -297,9 +285,7 @@ def stage_member(
     ground.staging_directory.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
     with files.lock_directory(ground.staging_directory) as store_files:
-        recovery.create_from_snapshot(
-            store_files, journal.Identity(cluster, member, members), ground.random, loaded
-        )
+        recovery.create_from_snapshot(store_files, journal.Identity(cluster, member, members), ground.random, loaded)
 
 
 def join(ground: StoreEnv, content: HandoverContent) -> Iterator[str]:
@@ -312,9 +298,7 @@ def join(ground: StoreEnv, content: HandoverContent) -> Iterator[str]:
     local_state = server_state.load(ground.layout, ground.clock)
     cluster = local_state.identity.cluster
     member_ids = membership.parse_members(content.members)
-    own = next(
-        (member_id for member_id in member_ids if member_id.server == local_state.identity.server_id), None
-    )
+    own = next((member_id for member_id in member_ids if member_id.server == local_state.identity.server_id), None)
     if content.cluster != cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
     _adopt_authority_keys(local_state, content)
@@ -352,16 +336,12 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
             f"over (member {identity.member})",
             hint=f"if the other Raft group is no longer in use, move {env.layout.store} aside manually",
         )
-    member_setup.rename_durably(
-        env.layout.store, env.layout.root / f"store.before-{_short_id(identity.member)}"
-    )
+    member_setup.rename_durably(env.layout.store, env.layout.root / f"store.before-{_short_id(identity.member)}")
     return True
 
 
 def _adopt_authority_keys(local_state: server_state.ServerState, content: HandoverContent) -> None:
-    authority_keys = authority.Authority(
-        content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private
-    )
+    authority_keys = authority.Authority(content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private)
     if content.authority:
         authority_keys = authority.Authority.decode(content.authority)
     save_authority(local_state, authority_keys)

@@ -221,9 +221,7 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
         yield f"leader    {status.leader or 'none: there is no quorum'}"
     for item in status.members:
         notes = [
-            word
-            for word, holds in (("this", item.member == member), ("leader", item.member == status.leader))
-            if holds
+            word for word, holds in (("this", item.member == member), ("leader", item.member == status.leader)) if holds
         ]
         if item.matched is not None:
             notes.append(f"{max(0, status.committed - item.matched)} entries behind")

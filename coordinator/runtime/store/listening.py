@@ -44,7 +44,8 @@ async def collect_site_reports(  # noqa: PLR0913 the parts of the environment, e
         await listener.listen(at.address, at.port)
         listener.start()
         say(
-            f"listening on {at.address} port {at.port} until all sites have connected, for at most {durations.format_duration(limit_s)}"
+            f"listening on {at.address} port {at.port} until all sites have connected, for at most "
+            f"{durations.format_duration(limit_s)}"
         )
         incomplete_at = now
         while (now := clock.monotonic()) < min(deadline, incomplete_at + SETTLE_S):

@@ -23,9 +23,7 @@ from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import files, journal
 from coordinator.trust import tls
 
-WAIT_S = (
-    15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
-)
+WAIT_S = 15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
 POLL_INTERVAL_S = 0.25
 
 
@@ -53,11 +51,7 @@ async def open_store(
             hint="run `tiercast store members --set ...` on a current member, then `tiercast store join "
             "FILE` on this server",
         )
-    group = (
-        None
-        if identity is None or len(identity.members) == 1
-        else group_settings(identity, local_state, clock)
-    )
+    group = None if identity is None or len(identity.members) == 1 else group_settings(identity, local_state, clock)
     return await raft.open_store(
         directory, cluster=local_state.identity.cluster, clock=clock, random=random, create=first, group=group
     )
@@ -137,9 +131,7 @@ def group_settings(
         {member_id.member: (member_id.address, limits.PORT_RAFT) for member_id in member_ids},
         lambda: local_state.own.server_context,
         lambda: local_state.own.client,
-        _make_peer_identifier(
-            local_state, {member_id.server: member_id.member for member_id in member_ids}, clock
-        ),
+        _make_peer_identifier(local_state, {member_id.server: member_id.member for member_id in member_ids}, clock),
     )
 
 

@@ -72,9 +72,7 @@ class SealedGroup:
 
 def member_on_server(members: Iterable[str], server: names.ServerId) -> membership.MemberId | None:
     """Return the store member among `members` that runs on `server`, or None if there is none."""
-    return next(
-        (member_id for member_id in membership.parse_members(members) if member_id.server == server), None
-    )
+    return next((member_id for member_id in membership.parse_members(members) if member_id.server == server), None)
 
 
 @contextlib.contextmanager
@@ -145,8 +143,8 @@ def stage_member(
 
 
 def install_member(layout: settings.ServerDirectoryLayout, server: names.ServerId, ended: mvcc.State) -> None:
-    """Move the old store member's directory aside, and put the new member that `stage_member` created in its place. The old
-    member must be closed. Raises `OSError` on failure.
+    """Move the old store member's directory aside, and put the new member that `stage_member` created in its place. The
+    old member must be closed. Raises `OSError` on failure.
     """
     own = member_on_server(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
@@ -197,9 +195,7 @@ def _query_running_member_id(layout: settings.ServerDirectoryLayout) -> str:
         layout.socket(control_socket.NAME), control_socket.ControlRequest("status"), timeout_s=ANSWER_S
     )
     if answer is None or not answer.member:
-        raise errors.UnreachableError(
-            "the coordinator on this server did not report which store member it runs"
-        )
+        raise errors.UnreachableError("the coordinator on this server did not report which store member it runs")
     return answer.member
 
 
@@ -220,8 +216,8 @@ def has_staged_replacement(layout: settings.ServerDirectoryLayout, member: str) 
 
 
 def install_late_member(layout: settings.ServerDirectoryLayout) -> None:
-    """Replace the local store with the new member in the staging directory (see `late_member_directory`). This step lets the server
-    join a Raft group that is already running. Raises `OSError` on failure.
+    """Replace the local store with the new member in the staging directory (see `late_member_directory`). This step
+    lets the server join a Raft group that is already running. Raises `OSError` on failure.
     """
     with files.lock_directory(late_member_directory(layout)) as store_files:
         identity = journal.read_identity(store_files)

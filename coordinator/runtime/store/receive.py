@@ -155,8 +155,8 @@ class StoreReceiver:
         )
 
     def _record_problem(self, problem: str) -> None:
-        """Log why copying the store cannot continue, and write the reason to the file named by `PROBLEM_FILE`. If the disk
-        is full, the file may not be updated.
+        """Log why copying the store cannot continue, and write the reason to the file named by `PROBLEM_FILE`. If the
+        disk is full, the file may not be updated.
         """
         if problem == self._reported_problem:
             return
@@ -220,9 +220,7 @@ class StoreReceiver:
                 self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom()
             )
         except errors.InUseError as problem:
-            _LOG.info(
-                "the coordinator on this server will switch to the new store itself", reason=problem.message
-            )
+            _LOG.info("the coordinator on this server will switch to the new store itself", reason=problem.message)
         except (OSError, errors.TiercastError) as problem:
             self._problem = redaction.reason(problem)
             _LOG.error("cannot save the copy of the store yet", reason=self._problem)

@@ -99,9 +99,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
-        best = _newest_usable_source(
-            [source for source in self.sources if source.version.revision == revision]
-        )
+        best = _newest_usable_source([source for source in self.sources if source.version.revision == revision])
         if best is None:
             found = sorted({source.version.revision for source in self.sources} - {0})
             raise errors.NotFoundError(
@@ -116,9 +114,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         assert self.best.body is not None
         document = model.decode(self.best.body)
         moved = (
-            document_addresses.with_control_address(document, self.server, self.address)
-            if self.address
-            else document
+            document_addresses.with_control_address(document, self.server, self.address) if self.address else document
         )
         return self.best.body if moved is document else model.canonical(moved)
 
@@ -133,12 +129,9 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         item = self.state.keys.get(keys.HOLDS)
         stored = records.HOLDS.decode(item.value) if item else ()
         is_current = any(
-            one.name == STORE and one.content.numbers.target == self.newest_target.serial
-            for one in self.sources
+            one.name == STORE and one.content.numbers.target == self.newest_target.serial for one in self.sources
         )
-        return recovered_limits.recovered_holds(
-            self.newest_target, stored, wall, is_backup_older=not is_current
-        )
+        return recovered_limits.recovered_holds(self.newest_target, stored, wall, is_backup_older=not is_current)
 
     @property
     def has_new_address(self) -> bool:
@@ -150,9 +143,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         newer than all that it found. The protections of earlier recoveries stay.
         """
         targets = [one.content.target.content for one in self.sources if one.content.target and one.body]
-        inherited = objects.extend_recovered_serials(
-            (), *(serial for target in targets for serial in target.recovered)
-        )
+        inherited = objects.extend_recovered_serials((), *(serial for target in targets for serial in target.recovered))
         chosen = self.best.content.numbers.target
         known = [chosen] if objects.is_unrecovered(chosen, inherited) else []
         if self.address:
@@ -165,9 +156,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
         highest = max(source.content.version.generation for source in self.sources)
         revision = self.best.version.revision
         if self.has_new_address:  # a changed document needs a new revision number
-            revision = 1 + max(
-                *history_revisions(self.state), *(one.version.revision for one in self.sources), 0
-            )
+            revision = 1 + max(*history_revisions(self.state), *(one.version.revision for one in self.sources), 0)
         return names.Version(highest + 1, revision)
 
     @property
@@ -231,11 +220,7 @@ def search(
     """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
     places = [fleet_query.QueryTarget(names.ServerName(""), address) for address in addresses]
-    address = (
-        ""
-        if listen is None or _newest_usable_source(progress.sources) is None
-        else progress.own_address(listen)
-    )
+    address = "" if listen is None or _newest_usable_source(progress.sources) is None else progress.own_address(listen)
     progress.query(places)
     if listen is not None:
         address = address or progress.own_address(listen)
@@ -243,9 +228,7 @@ def search(
         progress.query([])
     sources = progress.sources
     best = _confirmed_source(progress.best, sources)
-    admissions = _newest_admissions(
-        admission for source in sources for admission in source.content.admissions.values()
-    )
+    admissions = _newest_admissions(admission for source in sources for admission in source.content.admissions.values())
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
     expelled = objects.AdmissionState.EXPELLED
     revoked |= {server for server, signed in admissions.items() if signed.content.state is expelled}
@@ -290,9 +273,7 @@ class _Search:
         if local_state.content.target is not None:
             self.sources.append(ConfigSource("this server", local_state.content, local_state.body))
         local_state = _with_newest_admission(local_state, self.sources)
-        self.local_state = server_state.with_current_certificate(
-            local_state, local_state.content.trust, env.clock
-        )
+        self.local_state = server_state.with_current_certificate(local_state, local_state.content.trust, env.clock)
         own = self.local_state.content.admissions.get(local_state.identity.server_id)
         self.server = names.ServerName("") if own is None else own.content.name
         self.running: dict[names.ServerName, RunningConfig] = {}
@@ -330,9 +311,7 @@ class _Search:
                     self.running[reply.server] = _config_of_queried_server(reply, self._last_seen)
 
     def own_address(self, listen: ListenOptions) -> str:
-        return listen.address(
-            model.decode(self.best.body or b"").servers[self._own_coordinator_role().server]
-        )
+        return listen.address(model.decode(self.best.body or b"").servers[self._own_coordinator_role().server])
 
     def _own_coordinator_role(self) -> topology.Parent:
         """Return this server's coordinator role according to the newest configuration that has one."""
@@ -351,9 +330,7 @@ class _Search:
         at, document = self._own_coordinator_role(), model.decode(self.best.body or b"")
         if at.address == expansion.control_address(document.servers[self.server]):
             at = msgspec.structs.replace(at, address=address)
-        known = _newest_admissions(
-            signed for source in self.sources for signed in source.content.admissions.values()
-        )
+        known = _newest_admissions(signed for source in self.sources for signed in source.content.admissions.values())
         content = msgspec.structs.replace(
             self.local_state.content, admissions=known | dict(self.local_state.content.admissions)
         )
@@ -368,17 +345,13 @@ class _Search:
         responses = anyio.run(listen, local_state, self._env.clock, self._env.random)
         self.sources += _sources_from_offers(responses)
         for trust in (content.trust, *responses.trusts.values()):
-            self.sources.append(
-                ConfigSource("", mirror.Content(trust, admissions=responses.admissions), None)
-            )
+            self.sources.append(ConfigSource("", mirror.Content(trust, admissions=responses.admissions), None))
         names_by_id = {server: signed.content.name for server, signed in responses.admissions.items()}
         for server, ack in responses.acks.items():
             if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
                 others = frozenset(part.digest for part in ack.applications)
                 self.running[names_by_id[server]] = RunningConfig(ack.digest, ack.holds.target, others)
-        self.refusals = [
-            f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()
-        ]
+        self.refusals = [f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()]
 
     def _missing_sites(self, responses: roll_call.SiteInventoryCollector) -> tuple[names.SiteName, ...]:
         sources = [*self.sources, *_sources_from_offers(responses)]
@@ -412,8 +385,7 @@ def _config_of_queried_server(
     wanted = max(one.revision for one in (pointer, *others))
     may_be_waiting = target.restart_policy is not None and (
         reply.body is None
-        or restarts.conditions(target.restart_policy, _servers_in(reply.body), own.name, started, wanted)
-        is not None
+        or restarts.conditions(target.restart_policy, _servers_in(reply.body), own.name, started, wanted) is not None
     )
     return RunningConfig(
         pointer.digest, reply.content.numbers.target, frozenset(one.digest for one in others), may_be_waiting
@@ -427,9 +399,7 @@ def _servers_in(body: bytes) -> frozenset[names.ServerName]:
 
 def _sources_from_offers(responses: roll_call.SiteInventoryCollector) -> list[ConfigSource]:
     return [
-        ConfigSource(
-            f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server
-        )
+        ConfigSource(f"server {one.server}", one.content, responses.offers.bodies.get(one.content.digest), one.server)
         for one in responses.offers.by_child.values()
     ]
 
@@ -459,30 +429,25 @@ def _confirmed_source(newest: ConfigSource, sources: Sequence[ConfigSource]) -> 
     if unconfirmed is None or unconfirmed.previous.digest == newest.content.digest:
         return newest
     return (
-        _newest_usable_source([one for one in sources if one.content.digest == unconfirmed.previous.digest])
-        or newest
+        _newest_usable_source([one for one in sources if one.content.digest == unconfirmed.previous.digest]) or newest
     )
 
 
 def _with_newest_admission(
     local_state: server_state.ServerState, sources: list[ConfigSource]
 ) -> server_state.ServerState:
-    """Return a copy of this server's local state (`local_state`), updated from the recovery's `sources`. The copy has the
-    newest trust bundle and this server's newest membership record. The other servers check that record when this
+    """Return a copy of this server's local state (`local_state`), updated from the recovery's `sources`. The copy has
+    the newest trust bundle and this server's newest membership record. The other servers check that record when this
     server connects to them.
     """
     me = local_state.identity.server_id
-    result = _newest_admissions(
-        [admission for source in sources for admission in source.content.admissions.values()]
-    )
+    result = _newest_admissions([admission for source in sources for admission in source.content.admissions.values()])
     trust = max(
         (source.content.trust for source in sources),
         key=lambda signed_trust: signed_trust.content.serial,
         default=None,
     )
-    content = (
-        local_state.content if trust is None else msgspec.structs.replace(local_state.content, trust=trust)
-    )
+    content = local_state.content if trust is None else msgspec.structs.replace(local_state.content, trust=trust)
     own = {me: result[me]} if me in result else content.admissions
     return msgspec.structs.replace(local_state, content=msgspec.structs.replace(content, admissions=own))
 
@@ -498,9 +463,7 @@ def _newest_admissions(
     return result
 
 
-def _query_targets(
-    best: ConfigSource | None, local_state: server_state.ServerState
-) -> list[fleet_query.QueryTarget]:
+def _query_targets(best: ConfigSource | None, local_state: server_state.ServerState) -> list[fleet_query.QueryTarget]:
     """Return the servers that the recovery should ask for their configuration. These are the other servers listed
     in `best`, the newest configuration found so far. If a newer configuration is found later, it may list different
     servers.
@@ -535,7 +498,8 @@ def _read_stored(
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != local_state.identity.cluster:
             raise errors.IdentityError(
-                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {local_state.identity.cluster})"
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected "
+                f"{local_state.identity.cluster})"
             )
         return loaded.state, loaded.header.end, ""
     etcd_access = engine.load_etcd_settings(local_state.root)
@@ -592,9 +556,7 @@ def _sources_from_seed(local_state: server_state.ServerState) -> tuple[ConfigSou
     )
 
 
-def _sources_from_relay_caches(
-    env: handover.StoreEnv, local_state: server_state.ServerState
-) -> Iterator[ConfigSource]:
+def _sources_from_relay_caches(env: handover.StoreEnv, local_state: server_state.ServerState) -> Iterator[ConfigSource]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """

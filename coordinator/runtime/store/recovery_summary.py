@@ -29,7 +29,10 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     else:
         yield f"offline   {', '.join(result.silent) or 'none: every queried server responded'}"
         if result.private:
-            yield f"private   {wording.listing(result.private)}: not queried, because a private site cannot be reached from here"
+            yield (
+                f"private   {wording.listing(result.private)}: not queried, because a private site "
+                "cannot be reached from here"
+            )
     if result.refusals:
         yield f"denied    {wording.listing(result.refusals, separator='; ')}"
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
@@ -40,9 +43,7 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
                 f"warning   {result.address} seems to be in the private network of {wording.listing(sites)}, whose "
                 f"servers then cannot reach {result.server}; choose another address with --address"
             )
-    if result.server and all(
-        one.server != result.server for one in topology.master_site_coordinators(expanded)
-    ):
+    if result.server and all(one.server != result.server for one in topology.master_site_coordinators(expanded)):
         yield f"warning   this revision does not run the coordinator on {result.server}"
     yield from _restart_lines(result, expanded)
     yield from _data_loss_lines(result)
@@ -83,9 +84,7 @@ def _sites_sentence(result: recovery.SearchResult, document: model.Document) -> 
         f"{wording.count(number, *(_RUN if has_started else _RECEIVED))} revision {version.revision}"
         for (version, has_started), number in sorted(counts.items(), reverse=True)
     ]
-    parts += [
-        f"the backup has {one.version.revision}" for one in result.sources if one.name == recovery.STORE
-    ]
+    parts += [f"the backup has {one.version.revision}" for one in result.sources if one.name == recovery.STORE]
     missing = recovery.unreported_sites(document, result.sources, result.server)
     last = (
         f"{wording.count(len(missing), 'site has', 'sites have')} not connected: {wording.listing(missing)}"
@@ -101,33 +100,24 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
         {digest for one in result.running.values() for digest in (one.digest, *one.others)},
         result.recovered_serials,
     )
-    bodies = {
-        one.content.digest: one.body for one in result.sources if one.content.digest in digests and one.body
-    }
+    bodies = {one.content.digest: one.body for one in result.sources if one.content.digest in digests and one.body}
     documents = {digest: expansion.expand(model.decode(body)) for digest, body in bodies.items()}
     changed = [
         server
         for server, running in sorted(result.running.items())
         if not objects.is_unrecovered(running.target, recovered)
         and any(
-            digest not in documents
-            or topology.nodes(documents[digest], server) != topology.nodes(expanded, server)
+            digest not in documents or topology.nodes(documents[digest], server) != topology.nodes(expanded, server)
             for digest in (running.digest, *running.others)
         )
     ]
     unknown = sorted(topology.site_by_server(expanded.document).keys() - {result.server, *result.running})
     revision, target = result.best.version.revision, result.best.content.target
     if changed:
-        window = (
-            ""
-            if target is None or target.content.restart_policy is None
-            else target.content.restart_policy.period
-        )
+        window = "" if target is None or target.content.restart_policy is None else target.content.restart_policy.period
         when = f" in their maintenance window ({window})" if window else ""
         yield f"restart   roles may restart on {wording.listing(changed)}{when}, to switch to revision {revision}"
-    waiting = sorted(
-        server for server, one in result.running.items() if one.may_be_waiting and server not in changed
-    )
+    waiting = sorted(server for server, one in result.running.items() if one.may_be_waiting and server not in changed)
     if waiting:
         yield (
             f"restart   roles may still restart as scheduled on {wording.listing(waiting)}: a server that was "

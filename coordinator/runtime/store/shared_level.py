@@ -34,16 +34,13 @@ async def servers_blocking_upgrade(ctx: context.RequestContext) -> tuple[names.S
     return tuple(sorted((await plan.store_members(ctx) - {ctx.deps.server}) & offline))
 
 
-async def raise_level_if_unblocked(
-    ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]
-) -> int:
+async def raise_level_if_unblocked(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:
     """Raise the store's feature level and return the new level. Raises `RefusedError` if another coordinator server
     is offline or runs an older version. Store errors are propagated.
     """
     if (await ctx.store.status()).shared and (blockers := await servers_blocking_upgrade(ctx)):
         raise errors.RefusedError(
-            f"cannot upgrade the store now: {', '.join(blockers)} may be offline or may still run an "
-            "older version",
+            f"cannot upgrade the store now: {', '.join(blockers)} may be offline or may still run an older version",
             hint="make sure that all servers with the mic role are online and upgraded, then try again",
         )
     return await raise_level()

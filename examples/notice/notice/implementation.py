@@ -18,9 +18,7 @@ class Notice:
     async def start(self, params: NoticeParams, context: role.Context) -> None:
         self._params = params
         try:
-            self._listener = await anyio.create_tcp_listener(
-                local_host=context.address, local_port=params.port
-            )
+            self._listener = await anyio.create_tcp_listener(local_host=context.address, local_port=params.port)
         except OSError as problem:
             code = "port_taken" if problem.errno == errno.EADDRINUSE else "cannot_listen"
             raise role.RoleRefusedError(code, f"port {params.port}: {problem.strerror}") from problem

@@ -107,9 +107,7 @@ class Execution:
             output.flush(log)
             self._printed, self._printed_bytes = output.latest_run_tail(log, job_messages.OUTPUT_BYTES)
         exit_code = None if status is None or status < 0 else status
-        return _replace(
-            run, result=result, exit_code=exit_code, detail=detail[: job_messages.DETAIL_CHARACTERS]
-        )
+        return _replace(run, result=result, exit_code=exit_code, detail=detail[: job_messages.DETAIL_CHARACTERS])
 
     async def _run(self) -> int | None:
         target, params = self.program, self.program.params
@@ -121,9 +119,7 @@ class Execution:
             await startup.run_hook(target, params.pre_start, "pre_start", start_timeout_s)
         self._process = self._context.launcher.spawn(target.command(params.command))
         with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
-            orphans.record_main_process(
-                pathlib.Path(self._context.node_directory), self._context.role, self._process
-            )
+            orphans.record_main_process(pathlib.Path(self._context.node_directory), self._context.role, self._process)
         ended = await self._context.launcher.wait(self._process)
         self._process = None
         return ended.status

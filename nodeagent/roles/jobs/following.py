@@ -27,9 +27,7 @@ async def reason_not_to_run(nodes: pathlib.Path, instance: str | None) -> tuple[
     with anyio.move_on_after(DECISION_S):
         while (mode := _mode(nodes, instance)) not in {Mode.ACTIVE, Mode.STANDBY}:  # noqa: ASYNC110 another process writes the files
             await anyio.sleep(POLL_S)
-        return (
-            None if mode is Mode.ACTIVE else (job_messages.SKIPPED, f"{instance} is a standby on this server")
-        )
+        return None if mode is Mode.ACTIVE else (job_messages.SKIPPED, f"{instance} is a standby on this server")
     return job_messages.FAILED, f"{instance} is neither active nor a standby on this server"
 
 

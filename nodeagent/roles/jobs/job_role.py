@@ -53,14 +53,10 @@ class JobRole:
         """
         self._context, self._params, self._program = context, params, program.Program(params, context)
         self._folder = job_folder.Folder(pathlib.Path(context.server_directory), self._program.identity)
-        self._planner = planner.Planner(
-            self._folder.record(), is_resumed=context.is_resumed, boot_id=procfs.boot_id()
-        )
+        self._planner = planner.Planner(self._folder.record(), is_resumed=context.is_resumed, boot_id=procfs.boot_id())
         await process_tree.ProcessTree(context, params.stop).clean_up()
         await sandbox.remove_private_tmp(context)
-        if (
-            not context.is_resumed
-        ):  # each run installs the program again, and reports a problem as its own failure
+        if not context.is_resumed:  # each run installs the program again, and reports a problem as its own failure
             await startup.install(self._program)
         await anyio.Path(context.log_path).touch(0o600)  # so that `logs` works before the first run
         self._plan(self._schedule(params, context.view()))
@@ -118,7 +114,10 @@ class JobRole:
             detail = "the run in progress still uses the parameters with which it began"
             return role.Report(role.Health.HEALTHY, role.EARLIER_RUN, detail)
         if self._unknown_zone:
-            detail = f"this server does not know the time zone {self._unknown_zone}, so the schedule uses UTC; upgrade the package tzdata"
+            detail = (
+                f"this server does not know the time zone {self._unknown_zone}, so the schedule uses "
+                "UTC; upgrade the package tzdata"
+            )
             return role.Report(role.Health.DEGRADED, "time_zone_unknown", detail)
         return role.Report(role.Health.HEALTHY)
 
@@ -131,10 +130,9 @@ class JobRole:
             self._unknown_zone = ""
             return None
         context = self._context
-        # The copies of a job that follows a standby group must be due together, or a failover could skip or repeat a run.
-        place, job = (
-            (context.server, context.role) if params.follows is None else (context.site, params.schedule)
-        )
+        # The copies of a job that follows a standby group must be due together, or a failover could skip or repeat a
+        # run.
+        place, job = (context.server, context.role) if params.follows is None else (context.site, params.schedule)
         offset_s = schedule.offset_s(place, job, units.parse_duration_s(params.spread))
         name = _zone_name(view.body, context.site)
         zone = rollout_settings.find_zone(name)

@@ -36,7 +36,10 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     spread: Annotated[
         process_params.Duration,
         msgspec.Meta(
-            description="Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each server has its own delay, which is the same for every run."
+            description=(
+                "Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each "
+                "server has its own delay, which is the same for every run."
+            )
         ),
     ] = "0s"
     timeout: Annotated[
@@ -46,28 +49,31 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     catch_up: Annotated[
         bool,
         msgspec.Meta(
-            description="If true, and scheduled runs were missed while the machine was off, the job runs once at start-up."
+            description=(
+                "If true, and scheduled runs were missed while the machine was off, the job runs once at start-up."
+            )
         ),
     ] = False
     parameters: Annotated[
         job_parameters.Declared,
         msgspec.Meta(
-            description="The values that a user can pass with `tiercast run --set`. Each value reaches the program as an environment variable."
+            description=(
+                "The values that a user can pass with `tiercast run --set`. Each value reaches the program as an "
+                "environment variable."
+            )
         ),
     ] = ()
     retries: Annotated[
         int,
-        msgspec.Meta(
-            ge=0, le=RETRIES_MAX, description="How often a run is repeated if it fails or times out."
-        ),
+        msgspec.Meta(ge=0, le=RETRIES_MAX, description="How often a run is repeated if it fails or times out."),
     ] = 0
-    retry_delay: Annotated[
-        process_params.Duration, msgspec.Meta(description="The pause before each retry.")
-    ] = "30s"
+    retry_delay: Annotated[process_params.Duration, msgspec.Meta(description="The pause before each retry.")] = "30s"
     follows: Annotated[
         str | None,
         msgspec.Meta(
-            description="A standby group, or one of its roles. The job runs only on the server of the group's active instance."
+            description=(
+                "A standby group, or one of its roles. The job runs only on the server of the group's active instance."
+            )
         ),
     ] = None
 
@@ -94,9 +100,7 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         if units.parse_duration_s(self.retry_delay) > SPREAD_MAX_S:
             raise ValueError(f"retry_delay is too long: {self.retry_delay} (limit 24h)")
         variables = {*self.environment, *(secret.environment or "" for secret in self.secrets.values())}
-        job_parameters.validate_declarations(
-            self.parameters, variables, is_scheduled=self.schedule is not None
-        )
+        job_parameters.validate_declarations(self.parameters, variables, is_scheduled=self.schedule is not None)
 
 
 def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:

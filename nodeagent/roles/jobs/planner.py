@@ -52,9 +52,7 @@ class Planner:
         self._schedule, self._catch_up = schedule, catch_up
         self._update_next_run_time()
 
-    def start_next(
-        self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
-    ) -> job_messages.Run | None:
+    def start_next(self, now: float, requests: Sequence[job_folder.Request], fresh_id: str) -> job_messages.Run | None:
         """If a run of the job is due, record the run as started and return it. Otherwise return None.
 
         `fresh_id` becomes the id of a scheduled run. Keep calling this method while a run is in progress, so that

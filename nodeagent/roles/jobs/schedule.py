@@ -83,9 +83,7 @@ def offset_s(server: str, role: str, spread_s: float) -> int:
 def check(expression: str) -> None:
     """Raise `ValueError` if `expression` is not a valid cron expression, or if it never matches any date."""
     if len(expression) > EXPRESSION_CHARACTERS:
-        raise ValueError(
-            f"schedule is too long: {len(expression)} characters (limit {EXPRESSION_CHARACTERS})"
-        )
+        raise ValueError(f"schedule is too long: {len(expression)} characters (limit {EXPRESSION_CHARACTERS})")
     problem = _problem(expression)
     if problem:
         raise ValueError(f"invalid schedule {expression!r}: {problem}")
@@ -112,20 +110,14 @@ def _explain_reversed_range(position: int, field: str) -> str:
     for item in field.upper().split(","):
         first, _, last = item.partition("/")[0].partition("-")
         numbers = [
-            names.index(word) if word in names else int(word) if word.isdecimal() else -1
-            for word in (first, last)
+            names.index(word) if word in names else int(word) if word.isdecimal() else -1 for word in (first, last)
         ]
         if lowest <= numbers[1] < numbers[0] <= highest + (position == 4):
             shift = position == 4  # the week is written from Monday (1) to Sunday (7)
             end = (*names, "SUN")[highest + shift] if first in names else highest + shift
             start = names[lowest + shift] if last in names else lowest + shift
-            parts = [
-                f"{low}-{high}" if str(low) != str(high) else low
-                for low, high in ((first, end), (start, last))
-            ]
-            return (
-                f"the range {first}-{last} wraps around, but a range must ascend; write {parts[0]},{parts[1]}"
-            )
+            parts = [f"{low}-{high}" if str(low) != str(high) else low for low, high in ((first, end), (start, last))]
+            return f"the range {first}-{last} wraps around, but a range must ascend; write {parts[0]},{parts[1]}"
     return ""
 
 
@@ -142,7 +134,10 @@ def find_warnings(expression: str) -> Iterator[tuple[str, str]]:
         yield from _uneven_step_warnings(position, field)
     if not day.startswith("*") and not weekday.startswith("*"):
         yield (
-            f"the schedule runs the job on day {day} of the month and also on every weekday {weekday}, not only when both match",
+            (
+                f"the schedule runs the job on day {day} of the month and also on every weekday {weekday}, "
+                "not only when both match"
+            ),
             "set one of the two fields to *, and let the program check the other condition",
         )
 
@@ -156,7 +151,10 @@ def _uneven_step_warnings(position: int, field: str) -> Iterator[tuple[str, str]
             continue
         if position == _DAY_OF_MONTH or (highest - lowest + 1) % int(step):
             yield (
-                f"{item} in the schedule does not mean every {int(step)} {unit}, because the count starts again in each {period}",
+                (
+                    f"{item} in the schedule does not mean every {int(step)} {unit}, because the count "
+                    f"starts again in each {period}"
+                ),
                 f"list the {unit} at which the job should run, or use a step that divides the {period} evenly",
             )
 

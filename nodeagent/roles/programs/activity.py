@@ -99,7 +99,9 @@ class ModeController:
         context = hands.now().context
         self._files = data_watch.DataRegressionDetector(self._node, context.role, self._identity)
         self._regression_s = 0.0
-        """How far the files of the stopped program have gone back in time; infinite if the data is certainly outdated."""
+        """How far the files of the stopped program have gone back in time; infinite if the data is
+        certainly outdated.
+        """
         self._blocked_s = 0.0
         """Since when the program cannot be started as the active instance, or 0."""
         self._is_hanging = False
@@ -144,9 +146,7 @@ class ModeController:
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
         if self.current_mode == STOPPED and (self._lacks_data() or self._has_suspect_data()):
-            detail = (
-                "the data of this instance is missing or outdated, so the instance does not become active"
-            )
+            detail = "the data of this instance is missing or outdated, so the instance does not become active"
             return role.Report(role.Health.DEGRADED, "data_missing", detail)
         if self.current_mode.mode is not Mode.STANDBY:
             waiting = role.Report(
@@ -161,9 +161,7 @@ class ModeController:
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
         if not has_check or self.is_synced:
-            return role.Report(
-                role.Health.HEALTHY, role.STANDBY, f"{follows}, synced" if has_check else follows
-            )
+            return role.Report(role.Health.HEALTHY, role.STANDBY, f"{follows}, synced" if has_check else follows)
         if self._sync_exemption_reason() == standby.NEW_SECRET:
             detail = f"{follows}, not synced until both instances have the new secret"
             return role.Report(role.Health.HEALTHY, role.STANDBY, detail)
@@ -346,17 +344,13 @@ class ModeController:
                 if active_state.now_s() >= self._files.due_s:
                     self._sample_files()
                 if wanted == ACTIVE:
-                    self._prepare_for_mode(
-                        wanted
-                    )  # a program that was already running gets its fencing number here
+                    self._prepare_for_mode(wanted)  # a program that was already running gets its fencing number here
                     self._note_readiness()
                 elif self._tracker.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
                     await self._run_checks_until_mode_change()
                 if self._write_state(wanted.mode) and self._is_settled():
-                    await self._sleep_until(
-                        self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S
-                    )
+                    await self._sleep_until(self._files.due_s if wanted == ACTIVE else checked_s + SYNCED_EVERY_S)
                     continue
             await anyio.sleep(SYNCED_EVERY_S if self.problem else POLL_INTERVAL_S)
 
@@ -367,17 +361,13 @@ class ModeController:
         if self.current_mode != ACTIVE:
             return self.current_mode != STOPPED
         stop_s = units.parse_duration_s(self._control.now().params.stop.timeout)
-        return (
-            bool(self._ready_s)
-            and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S
-            < self._tracker.latest_stop_start_s(stop_s)
-        )
+        return bool(
+            self._ready_s
+        ) and active_state.now_s() + SETTLED_POLL_FACTOR * POLL_INTERVAL_S < self._tracker.latest_stop_start_s(stop_s)
 
     async def _sleep_until(self, until_s: float) -> None:
         """Sleep until `until_s`, but wake up if the grant or the program changes."""
-        pause_s = min(
-            max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, SETTLED_POLL_FACTOR * POLL_INTERVAL_S
-        )
+        pause_s = min(max(until_s - active_state.now_s(), 0.0) + ticks.EARLY_S, SETTLED_POLL_FACTOR * POLL_INTERVAL_S)
         await ticks.wait(self._wake, pause_s)
 
     def _sample_files(self) -> None:
@@ -394,11 +384,7 @@ class ModeController:
             active_state.now_s(),
             units.parse_duration_s(self._control.now().params.start_timeout),
         )
-        if (
-            self._group
-            and not self._ready_s
-            and (self._control.is_ready() or now_s - self._spawned_s > timeout_s)
-        ):
+        if self._group and not self._ready_s and (self._control.is_ready() or now_s - self._spawned_s > timeout_s):
             self._ready_s = now_s
             self._forget_planned_stop()
         if self._ready_s and now_s - self._ready_s >= mode_tracker.RECOVERED_S:
@@ -466,9 +452,7 @@ class ModeController:
         if self._desired_mode() != wanted:
             return  # a newer grant was written before the state file, which may already have been read
         _LOG.info("instance changes its part", role=current.context.role, part=wanted.mode.value)
-        promote = (
-            current.params.promote if self.current_mode.mode is Mode.STANDBY and wanted == ACTIVE else None
-        )
+        promote = current.params.promote if self.current_mode.mode is Mode.STANDBY and wanted == ACTIVE else None
         if self.current_mode == STOPPED:
             if self._prepare_for_mode(wanted):
                 self._enter_mode(wanted)
@@ -515,8 +499,7 @@ class ModeController:
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
         if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
             self._stop_problem = (
-                self._stop_problem
-                or f"the program took longer to stop than its stop.timeout of {params.stop.timeout}"
+                self._stop_problem or f"the program took longer to stop than its stop.timeout of {params.stop.timeout}"
             )
         self._mark_stopped()
 
@@ -599,9 +582,7 @@ class ModeController:
         """
         scope = anyio.CancelScope()
         with (
-            ticks.poll_in_background(
-                lambda: self._desired_mode() != self.current_mode, POLL_INTERVAL_S, scope.cancel
-            ),
+            ticks.poll_in_background(lambda: self._desired_mode() != self.current_mode, POLL_INTERVAL_S, scope.cancel),
             scope,
         ):
             await self._check_synced()
@@ -633,9 +614,7 @@ class ModeController:
         problem, output = await self._run(words)
         self._position = mode_tracker.UNKNOWN_POSITION if problem else mode_tracker.parse_position(output)
         if self._position < 0:
-            self._detail = (
-                problem or f"the `position` command printed no number and exited with status 0: {output}"
-            )
+            self._detail = problem or f"the `position` command printed no number and exited with status 0: {output}"
 
     async def _run(self, words: tuple[str, ...], runner: captured.Runner | None = None) -> tuple[str, str]:
         """Run one of the program's failover commands, such as `promote`. Return an error message, which is empty on
@@ -652,9 +631,7 @@ class ModeController:
     def _command(self, words: tuple[str, ...], *, is_periodic: bool = False) -> effects.Command:
         filled = tuple(word.replace("{active}", self.current_mode.active) for word in words)
         current = self._control.now()
-        return self._with_fence_environment(
-            current.probe_command(filled) if is_periodic else current.command(filled)
-        )
+        return self._with_fence_environment(current.probe_command(filled) if is_periodic else current.command(filled))
 
     def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
@@ -665,7 +642,8 @@ class ModeController:
         stop = self._planned or instance_data.PlannedStop(self._stop_problem, position)
         state = active_state.State(
             mode, self._process, self._replication.synced_s, (self.problem or self._detail)[:200],
-            self.current_mode.active, self._tracker.has_crashed and self.current_mode == STOPPED, stop.problem, stop.position,
+            self.current_mode.active, self._tracker.has_crashed and self.current_mode == STOPPED, stop.problem,
+            stop.position,
             current.params.directory, planned=self._planned is not None,
             starting=self.current_mode == ACTIVE and (not self._ready_s or self._is_hanging),
             failing=self._tracker.keeps_crashing and not self._ready_s,
@@ -695,7 +673,5 @@ def report_start_failure(target: program.Program) -> None:
         stop_problem="" if stop is None else stop.problem, position=None if stop is None else stop.position,
         blocked_s=min(earlier, default=active_state.now_s()),
     )  # fmt: skip
-    with contextlib.suppress(
-        OSError
-    ):  # the agent cannot write the grant either, and stops renewing the lease
+    with contextlib.suppress(OSError):  # the agent cannot write the grant either, and stops renewing the lease
         active_state.write_state(node, name, state)

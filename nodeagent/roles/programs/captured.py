@@ -30,9 +30,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     def describe(self, name: str, within_s: float) -> str:
         """Return a sentence that says how the command ended and what it printed."""
-        ended = (
-            f"did not finish within {within_s:g} s" if self.status is None else machine.describe(self.status)
-        )
+        ended = f"did not finish within {within_s:g} s" if self.status is None else machine.describe(self.status)
         return f"{name} {ended}" + (f": {self.output}" if self.output else "")
 
 
@@ -46,9 +44,7 @@ async def run(
     started. With `outlives_program`, the clean-up after a run of the role's program does not stop the command.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-    spawn = functools.partial(
-        launcher.spawn, msgspec.structs.replace(command, log_path=f"/proc/self/fd/{writing}")
-    )
+    spawn = functools.partial(launcher.spawn, msgspec.structs.replace(command, log_path=f"/proc/self/fd/{writing}"))
     with os.fdopen(reading, "rb", buffering=0), contextlib.ExitStack() as stack:
         try:
             process = stack.enter_context(orphans.spared(spawn)) if outlives_program else spawn()

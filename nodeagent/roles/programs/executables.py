@@ -37,7 +37,8 @@ class User(msgspec.Struct, frozen=True):
     """The directories that the user can read once the program is installed."""
     server_directory: str = ""
     """If set, a command outside this directory is rejected unless the user may execute it. Otherwise, and inside the
-    directory, whose modes change when the program is installed, the start decides about a command that is closed to the user.
+    directory, whose modes change when the program is installed, the start decides about a command that is closed to the
+    user.
     """
 
 
@@ -78,17 +79,11 @@ def check(
     if planned_file is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
         raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
     if not _is_executable(path, planned):
-        hint = (
-            '; give the file a mode such as "0700", or run the file with an interpreter'
-            if planned_file
-            else ""
-        )
+        hint = '; give the file a mode such as "0700", or run the file with an interpreter' if planned_file else ""
         raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
     interpreters.check_script_runnable(
         word,
-        interpreters.read_head(path)
-        if planned_file is None
-        else planned_file.content[: interpreters.LINE_BYTES],
+        interpreters.read_head(path) if planned_file is None else planned_file.content[: interpreters.LINE_BYTES],
         user.account.user,
     )
 
@@ -122,7 +117,9 @@ def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
 
 
 def _check_closed_path(directory: pathlib.Path, command: pathlib.Path, user: User) -> bool | None:
-    """Return whether to accept a command that may be closed to its user, or None if root can check the command itself."""
+    """Return whether to accept a command that may be closed to its user, or None if root can check the
+    command itself.
+    """
     path, account = directory / command, user.account
     if _is_behind_untrusted_link(path):
         return True

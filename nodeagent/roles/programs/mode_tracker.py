@@ -173,7 +173,9 @@ class SyncCheckTracker:
 
 
 def parse_position(text: str) -> int:
-    """Parse a decimal number or a PostgreSQL log position such as `0/3000148`; return `UNKNOWN_POSITION` for other text."""
+    """Parse a decimal number or a PostgreSQL log position such as `0/3000148`; return `UNKNOWN_POSITION` for other
+    text.
+    """
     match = _POSITION.fullmatch(text.strip())
     if match is None:
         return UNKNOWN_POSITION

@@ -25,9 +25,7 @@ class Listener:
         """Create the socket and bind it to a random abstract address. Raises `OSError` on failure."""
         name = f"tiercast-{random.token(16)}"
         self.address = f"@{name}"
-        self._socket = socket.socket(
-            socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
-        )
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         self._socket.bind(f"\0{name}")
 

@@ -36,9 +36,7 @@ class ProbeRunner:
         self._starter: _Starter | None = None
         self._successes, self._required = 0, AFTER_RUNS
 
-    async def run(
-        self, launcher: effects.Launcher, command: effects.Command, within_s: float
-    ) -> captured.Outcome:
+    async def run(self, launcher: effects.Launcher, command: effects.Command, within_s: float) -> captured.Outcome:
         """Run a command like `captured.run`."""
         starter = self._starter
         if starter is not None and not starter.is_busy:
@@ -47,9 +45,7 @@ class ProbeRunner:
                 outcome = await starter.run(command, within_s)
             finally:
                 if starter is not self._starter:
-                    outcome = outcome or captured.Outcome(
-                        -machine.SIGKILL, ""
-                    )  # the role is being cleaned up
+                    outcome = outcome or captured.Outcome(-machine.SIGKILL, "")  # the role is being cleaned up
                 elif starter.is_spent:
                     self._required *= 2
                     await self.close()
@@ -98,7 +94,8 @@ class _Starter:
                 msgspec.structs.replace(
                     command,
                     argv=(sys.executable, "-I", "-S", _SCRIPT, *map(str, (bounds.user, bounds.group, *bounds.groups))),
-                    environment={k: v for k, v in command.environment.items() if k in {orphans.MARK, orphans.ROLE_MARK}} | expected,
+                    environment={k: v for k, v in command.environment.items() if k in {orphans.MARK,
+                    orphans.ROLE_MARK}} | expected,
                     bounds=msgspec.structs.replace(bounds, user=-1, group=-1, groups=()),
                     input=control.fileno(), output=control.fileno(), errors=writing,
                 )

@@ -1,10 +1,10 @@
 """The small process through which `probe_starter` runs a role's periodic commands.
 
 The arguments are the user, the group and the supplementary groups to switch to, where -1 changes nothing. Each request
-on standard input has two lines, the environment and the command, as NUL-separated words in hexadecimal. The response is a line with
-the exit status. The commands write to this process's standard error. If a command cannot be started, the process
-exits. To stay small, it imports nothing of Tiercast. `TIERCAST_DIRECTORY_ID` has the device and the inode of the working
-directory that the user need not be able to reach.
+on standard input has two lines, the environment and the command, as NUL-separated words in hexadecimal. The response is
+a line with the exit status. The commands write to this process's standard error. If a command cannot be started, the
+process exits. To stay small, it imports nothing of Tiercast. `TIERCAST_DIRECTORY_ID` has the device and the inode of
+the working directory that the user need not be able to reach.
 """
 
 import os
@@ -31,9 +31,7 @@ def main() -> None:
         environment = dict(word.split(b"=", 1) for word in _decode_line(line))
         argv = _decode_line(sys.stdin.buffer.readline())
         os.putenv(b"PATH", environment[b"PATH"])
-        pid = os.posix_spawnp(
-            argv[0], argv, environment, file_actions=_STREAMS, setpgroup=0, setsigdef=_SIGNALS
-        )
+        pid = os.posix_spawnp(argv[0], argv, environment, file_actions=_STREAMS, setpgroup=0, setsigdef=_SIGNALS)
         status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         try:  # noqa: SIM105 contextlib would need memory
             os.killpg(pid, _SIGKILL)

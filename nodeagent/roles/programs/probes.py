@@ -19,9 +19,7 @@ SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows
 _STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|$)")
 
 
-async def run(
-    target: program.Program, probe: probe_params.Ready, runner: captured.Runner | None = None
-) -> str | None:
+async def run(target: program.Program, probe: probe_params.Ready, runner: captured.Runner | None = None) -> str | None:
     """Return the reason why the probe failed, or None if it succeeded. `runner` replaces `captured.run`."""
     timeout_s = durations.seconds(probe.timeout)
     address = probe.address or (
@@ -70,7 +68,10 @@ def _connection_failure(address: str, port: int) -> str:
     """Describe a failed connection, with its usual cause: many programs listen on 127.0.0.1 by default."""
     message, other = f"cannot connect to {address}:{port}", ports.other_listening_address(address, port)
     if other:
-        return f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}, or give the probe `address: {other}`"
+        return (
+            f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}, or give "
+            f"the probe `address: {other}`"
+        )
     return message
 
 

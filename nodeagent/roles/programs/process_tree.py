@@ -59,9 +59,7 @@ class ProcessTree:
                 await anyio.sleep(CHILDREN_DELAY_S)
                 with anyio.CancelScope(shield=True):
                     await self.probes.close()  # a starter is no child of the program
-                present = await anyio.to_thread.run_sync(
-                    orphans.find_processes, self._directory, self._context.role
-                )
+                present = await anyio.to_thread.run_sync(orphans.find_processes, self._directory, self._context.role)
                 if main in present and not self._signalled.issuperset(present):
                     output.add_note(self._context.log_path, CHILDREN_NOTE)
                 await self._signal_all(self._timeout_s)
@@ -104,6 +102,4 @@ class ProcessTree:
         return daemonized
 
     async def _signal_all(self, timeout_s: float) -> None:
-        await orphans.signal_all(
-            self._directory, self._context.role, self._signal, timeout_s, self._signalled
-        )
+        await orphans.signal_all(self._directory, self._context.role, self._signal, timeout_s, self._signalled)

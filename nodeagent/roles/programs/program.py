@@ -29,9 +29,7 @@ PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 class Program:
     """The parameters of a program, with their placeholders replaced for this role and server."""
 
-    def __init__(
-        self, params: process_params.ProcessParams, context: role.Context, notify_address: str = ""
-    ) -> None:
+    def __init__(self, params: process_params.ProcessParams, context: role.Context, notify_address: str = "") -> None:
         self.params = params
         self.context = context
         self.notify_address = notify_address
@@ -42,9 +40,7 @@ class Program:
         self.state = pathlib.Path(context.state_directory)
         self.identity = params.identity or context.role
         node = pathlib.Path(context.node_directory)
-        shares_node_folder = (
-            not params.user and (node / "files" / self.identity).is_dir()
-        )  # see `node_folder.prepare`
+        shares_node_folder = not params.user and (node / "files" / self.identity).is_dir()  # see `node_folder.prepare`
         self._base_directory = node if shares_node_folder else self.state
         self.files = (
             secret_files.SecretFiles(
@@ -115,9 +111,7 @@ class Program:
         which leftover processes are found.
         """
         context = self.context
-        own = {
-            name: self._expand_placeholders(value, files) for name, value in self.params.environment.items()
-        }
+        own = {name: self._expand_placeholders(value, files) for name, value in self.params.environment.items()}
         for key, secret in self.params.secrets.items():
             if secret.environment is not None:
                 own[secret.environment] = os.fsdecode(self._secrets[key])
@@ -204,14 +198,10 @@ class Program:
         texts = {name: self._file_spec(entry, files) for name, entry in self.params.files.items()}
         for key, value in self._secrets.items():
             user, group = self.account.user, self.account.group
-            texts[secret_files.PREFIX + key] = program_files.FileSpec(
-                value, 0o400, user, group, is_secret=True
-            )
+            texts[secret_files.PREFIX + key] = program_files.FileSpec(value, 0o400, user, group, is_secret=True)
         return texts
 
-    def _file_spec(
-        self, entry: str | process_params.File, files: pathlib.Path | None
-    ) -> program_files.FileSpec:
+    def _file_spec(self, entry: str | process_params.File, files: pathlib.Path | None) -> program_files.FileSpec:
         file = process_params.File(text=entry) if isinstance(entry, str) else entry
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
         text = self._expand_placeholders(file.text, files) if file.placeholders else file.text
@@ -269,9 +259,7 @@ class Program:
     def _sandbox(self) -> effects.Bounds:
         return effects.Bounds(
             no_new_privileges=sandbox.forbids_new_privileges(self.params),
-            mounts=sandbox.describe_mounts(
-                self.params, self.context, str(self._base_directory), self.data_directory
-            ),
+            mounts=sandbox.describe_mounts(self.params, self.context, str(self._base_directory), self.data_directory),
         )
 
     def _user_and_limits(self) -> effects.Bounds:
@@ -339,9 +327,7 @@ class Program:
             encodings = secret_params.placeholder_values(self._secrets[key])
             for kind in (secret_references.IN_URL, secret_references.IN_JSON):
                 if key in placeholders.names_of_kind(text, kind):
-                    masking.masker_for_log(self.context.log_path).add(
-                        encodings[kind].encode(errors="surrogateescape")
-                    )
+                    masking.masker_for_log(self.context.log_path).add(encodings[kind].encode(errors="surrogateescape"))
             values |= {(kind, key): value for kind, value in encodings.items()}
         return placeholders.substitute_named(text, values)
 

@@ -64,9 +64,7 @@ class Files:
                 for folder, name, text in staged:
                     for taken in filter(folder.is_folder, (name, _staged_name(name))):
                         path = str(folder.path / taken)
-                        raise IsADirectoryError(
-                            21, "a directory already exists at the path of the file", path
-                        )
+                        raise IsADirectoryError(21, "a directory already exists at the path of the file", path)
                     if _matches(folder, name, text):
                         folder.remove(_staged_name(name))  # of a change that was not completed
                     elif not _matches(folder, _staged_name(name), text):

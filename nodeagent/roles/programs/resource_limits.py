@@ -18,11 +18,7 @@ NICE_CEILING = 20  # RLIMIT_NICE permits nice values down to 20 minus the limit:
 def check(params: process_params.ProcessParams, *, may_lower: bool = False) -> None:
     """Raise `RoleRefusedError` (`limit_unavailable`) if this server may not set one of the program's limits."""
     current_nice = os.getpriority(os.PRIO_PROCESS, 0)
-    if (
-        params.nice
-        and params.nice < current_nice
-        and not child_setup.can_set_limits(effects.Bounds(nice=params.nice))
-    ):
+    if params.nice and params.nice < current_nice and not child_setup.can_set_limits(effects.Bounds(nice=params.nice)):
         lowest = min(current_nice, NICE_CEILING - resource.getrlimit(resource.RLIMIT_NICE)[0])
         raise _limit_unavailable_error(
             f"the parameter nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
@@ -48,9 +44,7 @@ def open_files(limits: process_params.Limits, *, may_lower: bool) -> int:
     wanted, hard = limits.open_files or 0, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     is_above = hard != resource.RLIM_INFINITY and wanted > hard
     return (
-        hard
-        if may_lower and is_above and not child_setup.can_set_limits(effects.Bounds(open_files=wanted))
-        else wanted
+        hard if may_lower and is_above and not child_setup.can_set_limits(effects.Bounds(open_files=wanted)) else wanted
     )
 
 
@@ -67,9 +61,7 @@ def memory_enforcement(limits: process_params.Limits) -> str:
     if limits.memory is None:
         return ""
     if obstacle := control_group.why_controller_unusable("memory"):
-        return (
-            f"at most {limits.memory} for the data segment of each process (RLIMIT_DATA), because {obstacle}"
-        )
+        return f"at most {limits.memory} for the data segment of each process (RLIMIT_DATA), because {obstacle}"
     return f"at most {limits.memory} for all processes together (cgroup)"
 
 
@@ -79,11 +71,7 @@ def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
     cpu_percent = None if limits.cpu is None else int(limits.cpu[:-1])
     if memory is None and cpu_percent is None:
         return
-    problem = (
-        "the cgroup cannot be created"
-        if group is None
-        else control_group.set_limits(group, memory, cpu_percent)
-    )
+    problem = "the cgroup cannot be created" if group is None else control_group.set_limits(group, memory, cpu_percent)
     if problem:
         raise _limit_unavailable_error(f"the program's limits cannot be enforced on this server: {problem}")
 

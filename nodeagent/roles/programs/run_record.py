@@ -37,9 +37,7 @@ class RunRecorder:
             code, name = exits.split_status(status)
             items = (problem,) if problem else self.last_lines()
             self._save(
-                exits.with_exit(
-                    self._history, program_messages.Exit(self._clock.wall(), why, code, name, said=items)
-                )
+                exits.with_exit(self._history, program_messages.Exit(self._clock.wall(), why, code, name, said=items))
             )
 
     def last_lines(self) -> tuple[str, ...]:

@@ -43,16 +43,14 @@ def describe_mounts(
 
 
 def check(bounds: effects.Bounds, directory: pathlib.Path, executables: Iterable[str]) -> None:
-    """Set up the sandbox in a short-lived process. Raises `RoleRefusedError` (`sandbox_unavailable`) if that fails, or if
-    the sandbox hides one of the `executables`.
+    """Set up the sandbox in a short-lived process. Raises `RoleRefusedError` (`sandbox_unavailable`) if that fails, or
+    if the sandbox hides one of the `executables`.
     """
     if not bounds.no_new_privileges and bounds.mounts is None:
         return
     paths = [str(directory / word) for word in executables if "/" in word]
     try:
-        problem = child_setup.find_sandbox_problem(
-            bounds, str(directory), list(filter(os.path.isfile, paths))
-        )
+        problem = child_setup.find_sandbox_problem(bounds, str(directory), list(filter(os.path.isfile, paths)))
     except OSError as error:
         if machine_errors.classify(error) is not None:
             raise

@@ -23,9 +23,7 @@ ordinary file name, which must not contain a colon.
 class SecretFiles(program_files.Files):
     """The files of a role that has secrets."""
 
-    def __init__(
-        self, state: pathlib.Path, role: str, server_directory: pathlib.Path, identity: str = ""
-    ) -> None:
+    def __init__(self, state: pathlib.Path, role: str, server_directory: pathlib.Path, identity: str = "") -> None:
         super().__init__(state, identity or role)
         self._role, self._server_directory = role, server_directory
 
@@ -90,9 +88,7 @@ class SecretFiles(program_files.Files):
     ) -> program_files.Wanted:
         directory = self._directory_for(scratch)
         return {
-            name: program_files.FileSpec(b"", link=str(directory / _memory_name(name)))
-            if text.is_secret
-            else text
+            name: program_files.FileSpec(b"", link=str(directory / _memory_name(name))) if text.is_secret else text
             for name, text in wanted.items()
             if not name.startswith(PREFIX)
         }

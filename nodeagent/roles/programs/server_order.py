@@ -19,9 +19,7 @@ from nodeagent.supervision import ready_marks
 PAUSE_S = 0.2
 
 
-async def wait_for_dependencies(
-    target: program.Program, timeout_s: float, *, may_repeat: bool = False
-) -> None:
+async def wait_for_dependencies(target: program.Program, timeout_s: float, *, may_repeat: bool = False) -> None:
     """Wait until every role of `start_after` is ready in the current revision. Raises `RoleRefusedError` if one
     of them does not become ready.
 
@@ -35,9 +33,7 @@ async def wait_for_dependencies(
         for name in target.params.start_after
         if not ready_marks.is_ready(_workers_directory(context), name, context.view().version)
     ]:
-        has_drained = has_drained or (
-            may_repeat and any(ready_marks.draining_programs(_workers_directory(context)))
-        )
+        has_drained = has_drained or (may_repeat and any(ready_marks.draining_programs(_workers_directory(context))))
         if has_drained and anyio.current_time() + timeout_s / 2 >= deadline:
             await anyio.sleep(PAUSE_S)
             raise role.RoleRefusedError(long_stops.DRAINING, "another program is still stopping")

@@ -27,9 +27,7 @@ def _ports_in_use(query: port_messages.PortCheck) -> Iterator[port_messages.Unav
         reason = prepare_check.bind_problem(address, port)
         if reason is not None:
             holder = _describe_port_holder(port)
-            yield port_messages.UnavailablePort(
-                address, port, f"{holder} listens there" if holder else reason
-            )
+            yield port_messages.UnavailablePort(address, port, f"{holder} listens there" if holder else reason)
 
 
 def _describe_port_holder(port: int) -> str:

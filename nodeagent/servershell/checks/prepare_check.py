@@ -77,9 +77,7 @@ def _problems_of_role(
 ) -> Iterator[RoleProblem]:
     role_type = catalogue.get(placed.type)
     if role_type is None:
-        yield RoleProblem(
-            placed.name, "unknown_type", f"the role type {placed.type!r} is not installed on this server"
-        )
+        yield RoleProblem(placed.name, "unknown_type", f"the role type {placed.type!r} is not installed on this server")
         return
     try:
         params = role_type.read(placed.running_params)
@@ -140,9 +138,7 @@ def bind_problem(address: str, port: int, *, for_program: bool = False) -> str |
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((address, port))
             probe.listen(1)
-    except (
-        PermissionError
-    ) as denied:  # as at its start: a program may have a privilege that the server agent lacks
+    except PermissionError as denied:  # as at its start: a program may have a privilege that the server agent lacks
         return None if for_program else redaction.reason(denied)
     except OSError as problem:
         return redaction.reason(problem)

@@ -15,7 +15,9 @@ class PreparedChecks:
 
     def __init__(self) -> None:
         self._passed: tuple[str, frozenset[str]] = "", frozenset()
-        """A document, and its roles that have passed during a download. The coordinator asks every second until then."""
+        """A document, and its roles that have passed during a download. The coordinator asks every second
+        until then.
+        """
 
     async def with_problems(
         self,
@@ -30,9 +32,7 @@ class PreparedChecks:
             site = await anyio.to_thread.run_sync(site_reader.read, body, check_env.server)
             placed = [one.name for one in site.by_server.get(check_env.server, ())]
             roles.update(placed)
-            skipped.update(
-                one for one in placed if applications.of_role(site.document, one) in status.downloading
-            )
+            skipped.update(one for one in placed if applications.of_role(site.document, one) in status.downloading)
         elif status.progress:
             return status
         passed = self._passed[1] if self._passed[0] == status.digest and status.downloading else frozenset()

@@ -10,9 +10,7 @@ from nodeagent.servershell.checks import prepare_check, rehearsal
 _LOG = logs.Log("servershell")
 
 
-async def restarts_all_programs(
-    check_env: rehearsal.CheckEnv, running: topology.Node, planned: topology.Node
-) -> bool:
+async def restarts_all_programs(check_env: rehearsal.CheckEnv, running: topology.Node, planned: topology.Node) -> bool:
     """Return whether every program needs a restart for its new parameters, and accepts them. A program that rejects its
     parameters keeps running.
     """

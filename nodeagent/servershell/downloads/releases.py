@@ -1,8 +1,8 @@
 """Downloads the artifacts that this server's roles use, reports the progress, and removes unused versions.
 
-An artifact is marked as verified only while a revision that the server may have to run uses it (see `needs`). The role host starts a
-role with new parameters only after all of the role's artifacts are marked as verified. An older version that was
-kept on disk is therefore verified again before a rollback uses it.
+An artifact is marked as verified only while a revision that the server may have to run uses it (see `needs`). The role
+host starts a role with new parameters only after all of the role's artifacts are marked as verified. An older version
+that was kept on disk is therefore verified again before a rollback uses it.
 """
 
 import contextlib
@@ -120,12 +120,8 @@ class ArtifactDownloader:
             for role, download in pending.items()
             if download.failure
         )
-        site = self._shell.revisions.documents.site_excerpt(
-            names.Digest(status.digest), self._shell.admission
-        )
-        downloading = {
-            applications.of_role(site.document, role): one.detail for role, one in pending.items() if site
-        }
+        site = self._shell.revisions.documents.site_excerpt(names.Digest(status.digest), self._shell.admission)
+        downloading = {applications.of_role(site.document, role): one.detail for role, one in pending.items() if site}
         return msgspec.structs.replace(
             status.with_problems(problems),
             stage=prepared_body.DownloadStage.COMING.value,
@@ -146,9 +142,7 @@ class ArtifactDownloader:
         ):
             # no revision waits for them
             self._feed(events.StoredItemsChanged("releases", frozenset(needed.releases)))
-        if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
-            "artifacts"
-        ):
+        if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get("artifacts"):
             self._feed(events.StoredItemsChanged("artifacts", stored))
         self._report_progress()
         if not self._wake.is_set() and self._is_cleanup_due(wanted):
@@ -162,11 +156,7 @@ class ArtifactDownloader:
 
     def _artifacts_by_role(self) -> ByRole:
         roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
-        return {
-            role.name: used
-            for role in roles
-            if (used := artifact_references.from_params(role.type, role.params))
-        }
+        return {role.name: used for role in roles if (used := artifact_references.from_params(role.type, role.params))}
 
     def _update_download_jobs(self, wanted: Mapping[str, Reference]) -> None:
         for digest in self._jobs.keys() - wanted.keys():
@@ -192,9 +182,7 @@ class ArtifactDownloader:
 
     def _route(self) -> download.ArtifactSources:
         own = self._shell.content.admissions.get(self._shell.me.server_id)
-        return download.ArtifactSources(
-            b"" if own is None else own.raw, *self._shell.subscriber.stream_parents()
-        )
+        return download.ArtifactSources(b"" if own is None else own.raw, *self._shell.subscriber.stream_parents())
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
         """Return the download progress of each role that lacks an artifact. Only one download is reported per role,
@@ -202,9 +190,7 @@ class ArtifactDownloader:
         """
         result = {}
         for role, references in sorted(roles.items()):
-            missing = [
-                self.download(one) for one in references if one.digest and not self._store.has(one.digest)
-            ]
+            missing = [self.download(one) for one in references if one.digest and not self._store.has(one.digest)]
             if missing:
                 result[role] = max(missing, key=lambda one: bool(one.failure))
         return result
@@ -219,7 +205,9 @@ class ArtifactDownloader:
         if progress.failure:
             detail = f"cannot download {reference.name}: {progress.problem}"
         else:
-            detail = f"{'verifying' if is_verifying else f'downloading {progress.text or NOTHING_YET}'} ({reference.name})"
+            detail = (
+                f"{'verifying' if is_verifying else f'downloading {progress.text or NOTHING_YET}'} ({reference.name})"
+            )
         return events.Download(detail, progress.failure, is_repair=is_stored and not is_verifying)
 
     # --- removing -----------------------------------------------------------------------------------------------------
@@ -227,8 +215,7 @@ class ArtifactDownloader:
     def _is_switching(self) -> bool:
         planned = self._artifacts_by_role()
         return bool(
-            planned.keys()
-            - {ack.role for ack in self._shell.role_acks if ack.level is protocol_messages.Level.READY}
+            planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is protocol_messages.Level.READY}
         )
 
     def _is_cleanup_due(self, wanted: Mapping[str, Reference]) -> bool:
@@ -256,18 +243,14 @@ class ArtifactDownloader:
         ready: dict[str, tuple[str, ...]] = {
             ack.role: needs.running_artifacts(ack)
             for ack in self._shell.role_acks
-            if ack.artifacts
-            and ack.level is protocol_messages.Level.READY
-            and ack.code != role_contract.EARLIER_RUN
+            if ack.artifacts and ack.level is protocol_messages.Level.READY and ack.code != role_contract.EARLIER_RUN
         }
         retained = await anyio.to_thread.run_sync(
             self._update_artifact_history, ready, set[str](self._artifacts_by_role())
         )
         retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
         await self._artifact_cache.remove_unused(
-            lambda stored: (
-                [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
-            )
+            lambda stored: [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
         )
 
     def _update_artifact_history(self, ready: Mapping[str, tuple[str, ...]], roles: set[str]) -> set[str]:
@@ -276,9 +259,7 @@ class ArtifactDownloader:
         """
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.RoleHistory]()
         with contextlib.suppress(msgspec.DecodeError):
-            history = msgspec.json.decode(
-                folder.read(HISTORY) or b"{}", type=dict[str, retention.RoleHistory]
-            )
+            history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.RoleHistory])
         updated = retention.update_history(history, ready, roles, self._env.clock.wall())
         if updated != history:
             with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most

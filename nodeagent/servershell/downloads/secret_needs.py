@@ -58,9 +58,7 @@ class SecretFetchPlanner:
             self._desired, self._failures = wanted, {}
         needed = {reference.pin for reference in wanted}
         self._unneeded_since = {
-            pin: self._unneeded_since.get(pin, now)
-            for pin in stored
-            if pin not in needed and pin not in fallback
+            pin: self._unneeded_since.get(pin, now) for pin in stored if pin not in needed and pin not in fallback
         }
         delete = frozenset(pin for pin, since in self._unneeded_since.items() if now >= since + GRACE_S)
         missing = sorted(

@@ -132,6 +132,4 @@ class SecretSync:
             jitter, now = self._env.random.uniform(0.5, 1.0), self._env.clock.monotonic()
             if self._needs.record_failure(reference.pin, jitter, now) == WARN_AFTER:
                 reason = redaction.reason(problem)
-                _LOG.warning(
-                    "cannot fetch a secret, and will keep trying", name=reference.name, reason=reason
-                )
+                _LOG.warning("cannot fetch a secret, and will keep trying", name=reference.name, reason=reason)

@@ -44,9 +44,7 @@ class KnownItems:
 class Tracker:
     """Tells the tasks that fetch artifacts and secrets what this server needs. Each document is expanded only once."""
 
-    def __init__(
-        self, nodes: pathlib.Path, shell: core.Shell, monotonic: Callable[[], float] = time.monotonic
-    ) -> None:
+    def __init__(self, nodes: pathlib.Path, shell: core.Shell, monotonic: Callable[[], float] = time.monotonic) -> None:
         """Create the tracker. `nodes` is the directory that holds the directories of the worker processes."""
         self._nodes, self._shell, self._monotonic = nodes, shell, monotonic
         self._items = KnownItems()
@@ -80,19 +78,13 @@ class Tracker:
             if (items := self._items_still_in_use(digest, own)) is not None:
                 documents[digest] = items
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
-        return needs.of_server(
-            target.content, running, documents, fallbacks, shell.role_acks, {*named, *documents}
-        )
+        return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks, {*named, *documents})
 
-    def _read_document(
-        self, digest: names.Digest, own: objects.Admission
-    ) -> needs.ArtifactsAndSecrets | None:
+    def _read_document(self, digest: names.Digest, own: objects.Admission) -> needs.ArtifactsAndSecrets | None:
         site = self._shell.revisions.documents.site_excerpt(digest, own)
         return None if site is None else needs.items(site, own.name)
 
-    def _items_still_in_use(
-        self, digest: names.Digest, own: objects.Admission
-    ) -> needs.ArtifactsAndSecrets | None:
+    def _items_still_in_use(self, digest: names.Digest, own: objects.Admission) -> needs.ArtifactsAndSecrets | None:
         """Return the items of an earlier revision, without those of the applications that have left it."""
         revisions = self._shell.revisions
         if (site := revisions.documents.site_excerpt(digest, own)) is None:

@@ -59,9 +59,7 @@ class SiteRevisionLookup:
             self._wake = anyio.Event()
             until = self._env.clock.monotonic() + PATIENCE_S
             while self._machine.revisions.is_looking_up:
-                for revision in [
-                    one for one in self._machine.revisions.by_name.values() if one.is_looking_up
-                ]:
+                for revision in [one for one in self._machine.revisions.by_name.values() if one.is_looking_up]:
                     await self._look_up(revision, until)
                 if self._machine.revisions.is_looking_up:
                     await anyio.sleep(RETRY_S)
@@ -82,9 +80,7 @@ class SiteRevisionLookup:
                 return  # the result says nothing about the revision that is wanted now
         except errors.UnreachableError as problem:
             if self._env.clock.monotonic() >= until:
-                _LOG.warning(
-                    "starting the wanted revision, which may be newer than the site's", reason=problem.message
-                )
+                _LOG.warning("starting the wanted revision, which may be newer than the site's", reason=problem.message)
                 self._feed(events.SiteLookedUp(None, is_guess=True, application=revision.application))
         else:
             self._feed(events.SiteLookedUp(found, is_guess=is_guess, application=revision.application))
@@ -120,9 +116,7 @@ class SiteRevisionLookup:
                 raise
             last, is_complete = revision_package.PackageResponse(is_unknown=True), False
         if last.is_pending:
-            _raise_unreachable(
-                "the coordinator has yet to put this server into the stage of the one that it replaces"
-            )
+            _raise_unreachable("the coordinator has yet to put this server into the stage of the one that it replaces")
         # A peer that merely lags, for example without the newest target, counts unless this server owes nothing.
         peers: dict[names.Version, dict[names.ServerName, str]] = {}
         for name, one in reports.items():
@@ -150,9 +144,7 @@ class SiteRevisionLookup:
 
         def read(package: revision_package.VerifiedPackage) -> joining.Revision:
             site = site_reader.read(package.body, own.name, own.site)
-            return joining.Revision(
-                package.content.version, revision.documents.restrict_to(site, revision.application)
-            )
+            return joining.Revision(package.content.version, revision.documents.restrict_to(site, revision.application))
 
         older = sorted(version for version in peers if version < wanted.version)
         is_reported = found is not None
@@ -166,9 +158,7 @@ class SiteRevisionLookup:
                 continue
             # The target may list the changes that the server owes under a later revision than their own.
             current, newer = read(found), read(package)
-            is_owed = is_reported or evidence.has_replica_behind(
-                current, newer, peers.get(current.version, ())
-            )
+            is_owed = is_reported or evidence.has_replica_behind(current, newer, peers.get(current.version, ()))
             if evidence.shows_switch(current, newer, peers[version], wanted if is_owed else newer):
                 found = package
         if found is None and older:

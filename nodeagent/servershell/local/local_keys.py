@@ -35,9 +35,7 @@ class Selection(msgspec.Struct, frozen=True):
     """Returns the prefixes that the program may currently read."""
 
     def overlaps(self, prefixes: Iterable[bytes]) -> bool:
-        return any(
-            self.key.startswith(other) or (self.prefix and other.startswith(self.key)) for other in prefixes
-        )
+        return any(self.key.startswith(other) or (self.prefix and other.startswith(self.key)) for other in prefixes)
 
     @property
     def bounds(self) -> tuple[bytes, bytes]:
@@ -65,12 +63,13 @@ class Reader:
         if current is None:
             raise errors.UnreachableError(
                 "this server has not received the requested published keys yet",
-                hint="the keys come from the site relay or the coordinator; run `tiercast status` to check this server's connection",
+                hint=(
+                    "the keys come from the site relay or the coordinator; run `tiercast status` to check this "
+                    "server's connection"
+                ),
             )
         keys, allowed = self._copy.keys(self._copy.index_range(*selection.bounds)), selection.allowed()
-        items = await _build_without_blocking(
-            len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed)))
-        )
+        items = await _build_without_blocking(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
         return kv.LocalKeys(
             generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
         )
@@ -125,9 +124,7 @@ class Reader:
     def _age_s(self, current: snapshot.Snapshot) -> float:
         return round(current.age_s(self._copy.clock.monotonic()), 3)
 
-    def _changes(
-        self, current: snapshot.Snapshot, events: tuple[kv.Event, ...], *, reset: bool
-    ) -> kv.LocalChanges:
+    def _changes(self, current: snapshot.Snapshot, events: tuple[kv.Event, ...], *, reset: bool) -> kv.LocalChanges:
         return kv.LocalChanges(
             generation=current.generation,
             revision=current.revision,
@@ -152,9 +149,7 @@ class PublishedKeysReplica:
     prefixes.
     """
 
-    def __init__(
-        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv
-    ) -> None:
+    def __init__(self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv) -> None:
         self._shell = shell
         self._published: tuple[bytes, ...] = ()
         self._granted: dict[int, tuple[bytes, ...]] = {}
@@ -178,9 +173,7 @@ class PublishedKeysReplica:
         if any(placed.params.get("keys") for placed in expanded.by_server.get(own.content.name, ())):
             self.listed.set()
         place = topology.placement_of(expanded.document, own.content.name)
-        self._published = (
-            () if place is None else published_keys.prefixes_for_site(expanded.document, place.site)
-        )
+        self._published = () if place is None else published_keys.prefixes_for_site(expanded.document, place.site)
         if not self._published:
             self._follower.follow(None)
             return
@@ -198,9 +191,7 @@ class PublishedKeysReplica:
             self._granted[uid] = published_keys.drop_nested_prefixes(
                 published_keys.absolute_key(prefix)
                 for placed in roles
-                if placed.type in references.PROGRAMS
-                and placed.enabled
-                and _uid(placed.params.get("user")) == uid
+                if placed.type in references.PROGRAMS and placed.enabled and _uid(placed.params.get("user")) == uid
                 for prefix in placed.params.get("keys", ())
             )
         return self._granted[uid]
@@ -213,15 +204,11 @@ async def _build_without_blocking(keys: int, build: Callable[[], _T]) -> _T:
     return build() if keys <= INLINE_KEYS else await anyio.to_thread.run_sync(build)
 
 
-def _entries(
-    current: snapshot.Snapshot, keys: list[bytes], allowed: tuple[bytes, ...]
-) -> Iterator[hash_tree.Entry]:
+def _entries(current: snapshot.Snapshot, keys: list[bytes], allowed: tuple[bytes, ...]) -> Iterator[hash_tree.Entry]:
     return (entry for key in keys if key.startswith(allowed) and (entry := current.get(key)) is not None)
 
 
-def _events(
-    changes: Iterable[snapshot.Change], allowed: tuple[bytes, ...], revision: int
-) -> tuple[kv.Event, ...]:
+def _events(changes: Iterable[snapshot.Change], allowed: tuple[bytes, ...], revision: int) -> tuple[kv.Event, ...]:
     return tuple(
         kv.Event(
             type="delete" if entry is None else "put",

@@ -37,9 +37,7 @@ class LocalView(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, LocalRole]
 
 
-def build(
-    own: objects.Admission | None, content: mirror.Content, expanded: expansion.Expanded | None
-) -> LocalView:
+def build(own: objects.Admission | None, content: mirror.Content, expanded: expansion.Expanded | None) -> LocalView:
     """Build the summary of the configuration that local programs read: this server's revision, site, address and
     roles. `own` is the server's membership record.
     """
@@ -48,9 +46,7 @@ def build(
         return LocalView(version.generation, version.revision, content.digest, "", "", "parked", "", {})
     place = None if expanded is None else topology.placement_of(expanded.document, own.name)
     if place is None or expanded is None:
-        return LocalView(
-            version.generation, version.revision, content.digest, own.name, "", own.state.value, "", {}
-        )
+        return LocalView(version.generation, version.revision, content.digest, own.name, "", own.state.value, "", {})
     nodes = {role.name: node.name for node in topology.nodes(expanded, own.name) for role in node.roles}
     roles = {
         role.name: LocalRole(role.type, nodes.get(role.name, ""), role.address, role.params)

@@ -30,9 +30,7 @@ _NO_ORIGIN = log.SendIdentity()
 class LocalWrites:
     """The server's side of `keys.report` and `keys.outbox`."""
 
-    def __init__(
-        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv
-    ) -> None:
+    def __init__(self, layout: settings.ServerDirectoryLayout, shell: core.Shell, ground: driver.DriverEnv) -> None:
         self._shell, self._own, self._clock = shell, ground.own, ground.clock
         self._spool = spool.Spool(layout.outbox, ground.clock, ground.random)
         self._uplink = uplink.Uplink(self._spool, ground)
@@ -99,9 +97,7 @@ class LocalWrites:
         prefix = self._report_prefix_for(key)
         template = self._reports[prefix]
         _check_permission(key, allowed)
-        version, existed = await stored.report(
-            template, key.removeprefix(prefix), value if kind == "put" else None
-        )
+        version, existed = await stored.report(template, key.removeprefix(prefix), value if kind == "put" else None)
         result = kv.LocalWrite(key=key.decode(), deleted=int(existed and kind == "delete"))
         return result, lambda: template in stored.confirmed and stored.confirmed[template].version >= version
 
@@ -110,17 +106,13 @@ class LocalWrites:
     ) -> list[kv.LocalWrite]:
         """Append several entries, each with the sender's ID, in one write. Raises the errors of `write`."""
         if len(entries) > BATCH_ENTRIES:
-            raise errors.TooLargeError(
-                f"too many entries in one request: {len(entries)} (limit {BATCH_ENTRIES})"
-            )
+            raise errors.TooLargeError(f"too many entries in one request: {len(entries)} (limit {BATCH_ENTRIES})")
         for sender_id, value in entries:
             if not sender_id:
                 raise errors.UsageError("every entry of a batch must have an ID")
             _check_sizes(value, sender_id)
         writes = [(value, log.SendIdentity(sender_id)) for sender_id, value in entries]
-        return [
-            result for result, _ in await self._append(published_keys.absolute_key(name), writes, allowed)
-        ]
+        return [result for result, _ in await self._append(published_keys.absolute_key(name), writes, allowed)]
 
     async def _append(
         self, key: bytes, entries: Sequence[tuple[bytes, log.SendIdentity]], allowed: tuple[bytes, ...]
@@ -166,7 +158,9 @@ class LocalWrites:
         return burst
 
     async def find(self, name: str, allowed: tuple[bytes, ...]) -> tuple[kv.LocalWrite, Callable[[], bool]]:
-        """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no such entry."""
+        """Like `write`, for the key of an entry that is already stored. Raises `UsageError` if there is no
+        such entry.
+        """
         _check_permission(key := published_keys.absolute_key(name), allowed)
         await self._spool.load()
         position = log.parse_position(name.rpartition("/")[2])
@@ -207,7 +201,10 @@ class LocalWrites:
         running, newest = self._shell.running.content, self._shell.content
         if running.digest == newest.digest:
             return ""
-        return f"; this server still runs revision {running.version.revision}, so a prefix that was added later does not apply yet"
+        return (
+            f"; this server still runs revision {running.version.revision}, so a prefix that was added "
+            "later does not apply yet"
+        )
 
     def _outbox_prefix_for(self, key: bytes) -> bytes:
         """Return the one outbox whose prefix begins with the whole segments of `key`."""
@@ -215,21 +212,26 @@ class LocalWrites:
         if len(found) != 1:
             problem = "matches several outboxes" if found else "is not an outbox"
             raise errors.UsageError(
-                f"{upward_keys.format_key(key)} {problem} of this server (outboxes: {_format_prefixes(self._outboxes)})",
-                hint=f"give the beginning of one prefix from `keys.outbox` in the document{self._missing_prefix_hint()}",
+                f"{upward_keys.format_key(key)} {problem} of this server (outboxes: "
+                f"{_format_prefixes(self._outboxes)})",
+                hint=(
+                    f"give the beginning of one prefix from `keys.outbox` in the document{self._missing_prefix_hint()}"
+                ),
             )
         return found[0]
 
     def _report_prefix_for(self, key: bytes) -> bytes:
         if len(key) > limits.STORE_KEY_BYTES:
-            raise errors.TooLargeError(
-                f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})"
-            )
+            raise errors.TooLargeError(f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})")
         found = next((prefix for prefix in self._reports if key.startswith(prefix) and key != prefix), None)
         if found is None:
             raise errors.UsageError(
-                f"{upward_keys.format_key(key)} is not a key that this server reports (prefixes: {_format_prefixes(self._reports)})",
-                hint=f"use a key below one of these prefixes, or add a prefix to `keys.report` in the document{self._missing_prefix_hint()}",
+                f"{upward_keys.format_key(key)} is not a key that this server reports (prefixes: "
+                f"{_format_prefixes(self._reports)})",
+                hint=(
+                    "use a key below one of these prefixes, or add a prefix to `keys.report` in the "
+                    f"document{self._missing_prefix_hint()}"
+                ),
             )
         return found
 

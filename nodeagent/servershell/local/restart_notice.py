@@ -42,7 +42,9 @@ def _announce(layout: settings.ServerDirectoryLayout, duration_s: float) -> None
 
 
 def withdraw(layout: settings.ServerDirectoryLayout) -> None:
-    """Remove every sign of a restart, including the sockets of a killed agent. The caller must hold the directory's lock."""
+    """Remove every sign of a restart, including the sockets of a killed agent. The caller must hold the directory's
+    lock.
+    """
     for path in (layout.root / agent.RESTART_FILE, layout.keys_socket, layout.socket("view")):
         with contextlib.suppress(OSError):
             os.unlink(path)  # noqa: PTH108 one of the paths is text

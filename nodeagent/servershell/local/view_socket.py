@@ -106,7 +106,9 @@ class LocalViewServer:
         watch_services: ServiceSource | None = None,
         on_crowded: Callable[[bool], None] = lambda _is_crowded: None,
     ) -> None:
-        """`on_crowded` is called when the number of connections comes close to its limit, and when it has fallen again."""
+        """`on_crowded` is called when the number of connections comes close to its limit, and when it has
+        fallen again.
+        """
         self._on_crowded, self._is_crowded = on_crowded, False
         self._watch_services = watch_services
         self._keys, self._writes = keys, writes
@@ -134,22 +136,16 @@ class LocalViewServer:
     def _line(self, subject: What) -> bytes:
         if subject not in self._lines:
             snapshot, document = self._get_view()
-            self._lines[subject] = local_view.encode_line(
-                snapshot, document if subject == "document" else None
-            )
+            self._lines[subject] = local_view.encode_line(snapshot, document if subject == "document" else None)
         return self._lines[subject]
 
-    async def serve(
-        self, path: str, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
-    ) -> None:
+    async def serve(self, path: str, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Accept local clients on the Unix socket at `path` until cancelled. Raises `OSError` if the path cannot be
         used.
         """
         await unix_socket.serve(path, self._serve_client, task_status=task_status)
 
-    async def serve_other_users(
-        self, path: str, on_problem: Callable[[str], None] = lambda _problem: None
-    ) -> None:
+    async def serve_other_users(self, path: str, on_problem: Callable[[str], None] = lambda _problem: None) -> None:
         """Serve the published keys on a socket that every user can open. The socket is created only once a role on
         this server has a `keys` parameter. If the socket cannot be created, `on_problem` receives the reason.
         """
@@ -223,9 +219,7 @@ class LocalViewServer:
         else:
             await _while_connected(stream, functools.partial(self._stream_changes, stream, subject))
 
-    async def _stream_services(
-        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
-    ) -> None:
+    async def _stream_services(self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None) -> None:
         if self._watch_services is None:
             raise errors.UsageError("this socket does not list services")
         async with contextlib.aclosing(self._watch_services(request.like)) as lists:
@@ -236,9 +230,7 @@ class LocalViewServer:
                 if request.watch is None:
                     return
 
-    async def _serve_further_sends(
-        self, stream: anyio.abc.SocketStream, raw: socket.socket, uid: int | None
-    ) -> bytes:
+    async def _serve_further_sends(self, stream: anyio.abc.SocketStream, raw: socket.socket, uid: int | None) -> bytes:
         """Serve the next requests of a kept connection in bursts. Return the beginning of the first request that
         needs the ordinary path.
         """
@@ -258,9 +250,7 @@ class LocalViewServer:
             if burst.unread:
                 return burst.unread
 
-    async def _answer_keys(
-        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
-    ) -> None:
+    async def _answer_keys(self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None) -> None:
         keys = self._keys
         if keys is None:
             raise errors.UsageError("this socket does not serve published keys")
@@ -282,9 +272,7 @@ class LocalViewServer:
         else:
             await _send(stream, await self._writes.read(selection, keys.reader))
 
-    async def _answer_write(
-        self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None
-    ) -> None:
+    async def _answer_write(self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None) -> None:
         writes = self._writes
         if writes is None or self._keys is None or request.write is None or request.prefix:
             raise errors.UsageError("this socket cannot write the requested keys")
@@ -320,7 +308,9 @@ class LocalViewServer:
 
 
 def _parse_single_send(data: bytes) -> LocalRequest | None:
-    """Return the request if `data` is one whole line that sends one entry, waits for nothing and keeps the connection."""
+    """Return the request if `data` is one whole line that sends one entry, waits for nothing and keeps the
+    connection.
+    """
     if data.find(b"\n") != len(data) - 1:
         return None
     try:
@@ -328,20 +318,14 @@ def _parse_single_send(data: bytes) -> LocalRequest | None:
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
     is_other = request.get or request.watch or request.prefix or request.wait_s or request.stored
-    return (
-        request
-        if request.write == "send" and request.keep and request.entries is None and not is_other
-        else None
-    )
+    return request if request.write == "send" and request.keep and request.entries is None and not is_other else None
 
 
 def _parse_entry(key: str, data: bytes) -> tuple[bytes, log.SendIdentity] | None:
     request = _parse_single_send(data)
     if request is None or request.key != key:
         return None
-    return local_writes.decode_value(request.value, request.encoding), log.SendIdentity(
-        request.id, request.request
-    )
+    return local_writes.decode_value(request.value, request.encoding), log.SendIdentity(request.id, request.request)
 
 
 def _parse_batch_entries(request: LocalRequest) -> list[tuple[str, bytes]]:
@@ -353,9 +337,7 @@ def _parse_batch_entries(request: LocalRequest) -> list[tuple[str, bytes]]:
 
 def _uid_of(connection: socket.socket) -> int:
     credentials = struct.Struct("3i")  # pid, uid, gid
-    return int(
-        credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1]
-    )
+    return int(credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1])
 
 
 async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct | list[kv.LocalWrite]) -> None:

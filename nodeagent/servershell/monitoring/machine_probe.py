@@ -97,9 +97,7 @@ def _truncate_text(value: str) -> str:
 def _read_proc_sizes(path: pathlib.Path) -> dict[bytes, int]:
     """Read the lines `Name: 123 kB` of a file in /proc, and return the values in bytes."""
     try:
-        return {
-            name: int(size) * 1024 for name, size in re.findall(rb"(?m)^(\w+): +(\d+) kB$", path.read_bytes())
-        }
+        return {name: int(size) * 1024 for name, size in re.findall(rb"(?m)^(\w+): +(\d+) kB$", path.read_bytes())}
     except OSError:
         return {}
 
@@ -110,13 +108,9 @@ def _disks(directory: pathlib.Path) -> Iterator[machine_facts.Disk]:
         mounts = list(_mounts())
     except _PROBLEMS:
         return
-    own = max(
-        (one.path for one in mounts if directory.resolve().is_relative_to(one.path)), key=len, default=""
-    )
+    own = max((one.path for one in mounts if directory.resolve().is_relative_to(one.path)), key=len, default="")
     seen: set[str] = set()
-    mounts.sort(
-        key=lambda one: (one.path != own, one.state == machine_facts.MOUNTED_READ_ONLY, len(one.path))
-    )
+    mounts.sort(key=lambda one: (one.path != own, one.state == machine_facts.MOUNTED_READ_ONLY, len(one.path)))
     for mount, device, is_local, state in mounts:
         if {mount, device} & seen or not (is_local or mount == own):
             continue
@@ -168,9 +162,7 @@ def _path(escaped: bytes) -> str:
     return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda match: bytes([int(match[1], 8)]), escaped))
 
 
-def _usage(
-    programs: Mapping[names.RoleName, pathlib.Path], times: CpuTimes
-) -> dict[str, machine_facts.Usage]:
+def _usage(programs: Mapping[names.RoleName, pathlib.Path], times: CpuTimes) -> dict[str, machine_facts.Usage]:
     """Add up the processes in the session of each running program, and their descendants."""
     leaders = {
         role: process

@@ -30,9 +30,7 @@ class ResourceUsage(msgspec.Struct, frozen=True):
     """The unexpected exceptions in the connections of each worker process that reports them."""
 
 
-def measure(
-    layout: settings.ServerDirectoryLayout, nodes: tuple[server_status.NodeStatus, ...]
-) -> ResourceUsage:
+def measure(layout: settings.ServerDirectoryLayout, nodes: tuple[server_status.NodeStatus, ...]) -> ResourceUsage:
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """
@@ -40,9 +38,7 @@ def measure(
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
     failures: dict[str, float] = {
-        node.node: total
-        for node in nodes
-        if (total := error_count.read(layout.nodes / node.node)) is not None
+        node.node: total for node in nodes if (total := error_count.read(layout.nodes / node.node)) is not None
     }
     return ResourceUsage(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory, failures)
 
@@ -54,9 +50,7 @@ def _free_bytes(root: pathlib.Path) -> int | None:
         return None
 
 
-def counts(
-    now: server_status.Status, histories: Mapping[str, program_messages.History]
-) -> measurements.ServerMetrics:
+def counts(now: server_status.Status, histories: Mapping[str, program_messages.History]) -> measurements.ServerMetrics:
     """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
     programs, and the expiry of its certificate.
     """
@@ -86,9 +80,7 @@ def metric_families(
         yield value(_CERTIFICATE, "When the certificate of this server expires", now.certificate_until)
     yield value("server_cpu_seconds_total", "Processor time of the server agent", machine.cpu_s)
     if procfs.OWN in machine.memory_bytes:
-        yield value(
-            "server_memory_bytes", "Resident memory of the server agent", machine.memory_bytes[procfs.OWN]
-        )
+        yield value("server_memory_bytes", "Resident memory of the server agent", machine.memory_bytes[procfs.OWN])
     if machine.free_bytes is not None:
         yield value("server_disk_free_bytes", "Free space for the server's directory", machine.free_bytes)
     yield values(
@@ -104,9 +96,7 @@ def metric_families(
         for worker in now.nodes
         if worker.pid and worker.pid in machine.memory_bytes
     }
-    yield values(
-        "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
-    )
+    yield values("node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory)
     yield from _role_metrics(now, histories)
 
 
@@ -137,14 +127,8 @@ def _role_metrics(
         [
             ({"role": name, "reason": reason}, number)
             for name, history in sorted(histories.items())
-            for reason, number in sorted(
-                {**dict.fromkeys(measurements.RESTARTS, 0), **history.restarts}.items()
-            )
+            for reason, number in sorted({**dict.fromkeys(measurements.RESTARTS, 0), **history.restarts}.items())
         ],
     )
-    began: dict[str, float] = {
-        name: history.began for name, history in sorted(histories.items()) if history.began
-    }
-    yield measurements.single_label_metric(
-        "role_start_timestamp_seconds", "When a program was started", "role", began
-    )
+    began: dict[str, float] = {name: history.began for name, history in sorted(histories.items()) if history.began}
+    yield measurements.single_label_metric("role_start_timestamp_seconds", "When a program was started", "role", began)

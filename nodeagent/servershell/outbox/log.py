@@ -67,9 +67,7 @@ class _File(msgspec.Struct):
 class Log:
     """The files of one outbox."""
 
-    def __init__(
-        self, root: pathlib.Path, template: str, clock: effects.Clock, random: effects.Random
-    ) -> None:
+    def __init__(self, root: pathlib.Path, template: str, clock: effects.Clock, random: effects.Random) -> None:
         """Open or create the outbox. Raises `OSError` on failure."""
         self.template, self._clock, self._random = template, clock, random
         self._disk = disk.DirectoryDisk(root / hashlib.sha256(template.encode()).hexdigest()[:16])
@@ -83,9 +81,7 @@ class Log:
         self._delivered = self._saved
         """For each run, the number of the last entry that is known to have entered the store."""
         self.pending = self.backlog_after(messages.START)
-        self._ids = sent_ids.SentIds(
-            self._disk, IDS, self.has_entry_at_or_after, kept=IDS_KEPT, is_durable=True
-        )
+        self._ids = sent_ids.SentIds(self._disk, IDS, self.has_entry_at_or_after, kept=IDS_KEPT, is_durable=True)
         self._requests = sent_ids.SentIds(
             self._disk, REQUESTS, self.has_entry_at_or_after, kept=REQUESTS_KEPT, is_durable=False
         )
@@ -115,9 +111,7 @@ class Log:
 
     def _read_delivered(self) -> dict[str, int]:
         text = (self._disk.read(DELIVERED) or b"").decode(errors="replace")
-        if (
-            last := parse_position(text)
-        ) != messages.START:  # release 0.5.0 stored one position, without a line break
+        if (last := parse_position(text)) != messages.START:  # release 0.5.0 stored one position, without a line break
             return dict([*(file.last for file in self._files if file.last < last), last])
         return dict(position for line in text.split() if (position := parse_position(line)) != messages.START)
 
@@ -126,7 +120,9 @@ class Log:
         return any(file.last.run == position.run and file.last >= position for file in tuple(self._files))
 
     def is_delivered(self, position: messages.Position) -> bool:
-        """Return whether an entry is known to have entered the store. Unlike the other methods, this one never blocks."""
+        """Return whether an entry is known to have entered the store. Unlike the other methods, this one
+        never blocks.
+        """
         number = self._delivered.get(position.run)
         if number is None:
             return all(file.first.run != position.run for file in tuple(self._files))
@@ -243,7 +239,9 @@ class Log:
         files.write_at(f"{self._disk.root}/{file.first.id}", file.size_bytes, data, is_durable=True)
 
     def _undelivered(self, position: messages.Position) -> Iterator[tuple[_File, int]]:
-        """Yield each file that has undelivered entries after `position`, with the number that precedes the first one."""
+        """Yield each file that has undelivered entries after `position`, with the number that precedes the
+        first one.
+        """
         for file in self._files[bisect.bisect_right(self._files, position, key=lambda file: file.last) :]:
             run = file.first.run
             if (number := self._delivered.get(run, 0)) < file.last.number:
@@ -283,9 +281,7 @@ class Log:
         up. Raises `OSError` on failure.
         """
         before, wall = self._delivered, self._clock.wall()
-        self._delivered = sending.delivered_positions(
-            before, cursors, {file.first.run for file in self._files}
-        )
+        self._delivered = sending.delivered_positions(before, cursors, {file.first.run for file in self._files})
         for file in self._files:
             run = file.first.run
             if before.get(run, 0) < file.last.number and self._delivered.get(run, 0) >= file.first.number:
@@ -304,9 +300,7 @@ class Log:
 
     def _delivered_files(self) -> list[_File]:
         """Return the files whose entries were all delivered. The newest file always stays, so that IDs keep growing."""
-        return [
-            file for file in self._files[:-1] if self._delivered.get(file.first.run, 0) >= file.last.number
-        ]
+        return [file for file in self._files[:-1] if self._delivered.get(file.first.run, 0) >= file.last.number]
 
     def _delete(self, file: _File) -> int:
         self._disk.remove(file.first.id)

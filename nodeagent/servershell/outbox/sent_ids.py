@@ -1,8 +1,8 @@
 """Remembers which entry each recent ID of a sender has produced, so that a repeated `send` appends nothing.
 
 A record is written before its entry, but without a sync. To outlast a power cut, a record is also stored with its entry
-until the next `sync`, and `restore` takes it from there. A crash or a failed write can leave records without entries, but
-only at the end of the file, where they are ignored and later overwritten.
+until the next `sync`, and `restore` takes it from there. A crash or a failed write can leave records without entries,
+but only at the end of the file, where they are ignored and later overwritten.
 """
 
 import collections
@@ -17,9 +17,7 @@ from coordinator.propagation.outbox import messages
 from nodeagent.servershell.outbox import files
 
 _ID_BYTES, _CHECKSUM_BYTES = 16, 4
-_FIELDS = struct.Struct(
-    f">{_ID_BYTES}s8s8sQ"
-)  # the digests of the ID and the value, and the entry's position
+_FIELDS = struct.Struct(f">{_ID_BYTES}s8s8sQ")  # the digests of the ID and the value, and the entry's position
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM_BYTES
 
 
@@ -125,9 +123,7 @@ def _checksum(fields: bytes) -> bytes:
 
 
 def _record(sender_id: str, value: bytes, position: messages.Position) -> bytes:
-    fields = _FIELDS.pack(
-        _digest(sender_id.encode()), _digest(value), bytes.fromhex(position.run), position.number
-    )
+    fields = _FIELDS.pack(_digest(sender_id.encode()), _digest(value), bytes.fromhex(position.run), position.number)
     return fields + _checksum(fields)
 
 

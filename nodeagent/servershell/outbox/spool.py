@@ -19,9 +19,7 @@ from coordinator.support import disk_thread, redaction, units
 from nodeagent.servershell.outbox import log
 
 REPORTS = "reports"
-FREE_BYTES = (
-    4 * log.FILE_BYTES
-)  # below this, delivered entries give way; a failed write would begin a new run
+FREE_BYTES = 4 * log.FILE_BYTES  # below this, delivered entries give way; a failed write would begin a new run
 
 _LOG = logs.Log("outbox")
 _T = TypeVar("_T")
@@ -98,8 +96,8 @@ class Spool:
         return result
 
     async def lend_thread(self, work: Callable[[int], None]) -> None:
-        """Like `run_file_operation`, for a function that waits for requests. It must return once the descriptor that it gets is
-        readable. If the thread has other work, the function is not called.
+        """Like `run_file_operation`, for a function that waits for requests. It must return once the descriptor that it
+        gets is readable. If the thread has other work, the function is not called.
         """
         if self._lock.locked():
             return
@@ -212,10 +210,10 @@ class Spool:
         """
         return (await self.send_many(template, [(value, origin)]))[0]
 
-    async def send_many(
-        self, template: str, entries: Sequence[tuple[bytes, log.SendIdentity]]
-    ) -> list[AppendResult]:
-        """Like `send`, for several entries in their order. If one fails, only those before it may have been appended."""
+    async def send_many(self, template: str, entries: Sequence[tuple[bytes, log.SendIdentity]]) -> list[AppendResult]:
+        """Like `send`, for several entries in their order. If one fails, only those before it may have been
+        appended.
+        """
         call = _Call()
         writes = [_Write(value, origin, call) for value, origin in entries]
         self._waiting.setdefault(template, []).extend(writes)
@@ -263,9 +261,7 @@ class Spool:
             if template not in self.logs:
                 self.logs = self.logs | {template: log.Log(self._root, template, self._clock, self._random)}
             after_run = max((one.newest_run for one in former), default="")
-            return self.logs[template].append(
-                [one.value for one in new], [one.origin for one in new], after_run
-            )
+            return self.logs[template].append([one.value for one in new], [one.origin for one in new], after_run)
 
         for write, position in zip(new, self._retry_freeing_space(append) if new else (), strict=False):
             write.outcome = AppendResult(template, position)
@@ -278,14 +274,16 @@ class Spool:
                 return AppendResult(one.template, earlier.position, is_repeated=True)
             if one.template == template:
                 return errors.ConflictError(
-                    f"the ID {write.origin.id or write.origin.request!r} was already used for the entry {earlier.position.id}, which has another value",
+                    f"the ID {write.origin.id or write.origin.request!r} was already used for the entry "
+                    f"{earlier.position.id}, which has another value",
                     hint="the entry was not stored; give each entry its own ID, and repeat it with the same value",
                 )
         return None
 
     async def report(self, template: str, name: bytes, value: bytes | None) -> tuple[int, bool]:
         """Set a reported key durably, or delete it if `value` is None. Return the version of the new state, and whether
-        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of `run_file_operation`.
+        the key existed. Raises `NoSpaceError` if the keys would exceed their limits, and the errors of
+        `run_file_operation`.
         """
 
         def write() -> tuple[int, bool]:
@@ -294,7 +292,8 @@ class Spool:
             size_bytes = sum(len(key) + len(data) for key, data in values.items())
             if len(values) > limits.REPORT_KEYS or size_bytes > limits.REPORT_BYTES:
                 raise errors.NoSpaceError(
-                    f"this server would report too much under {upward_keys.format_key(template)}: {len(values)} keys with {size_bytes} bytes (limit {limits.REPORT_KEYS} keys and {limits.REPORT_BYTES} bytes)",
+                    f"this server would report too much under {upward_keys.format_key(template)}: {len(values)} keys "
+                    f"with {size_bytes} bytes (limit {limits.REPORT_KEYS} keys and {limits.REPORT_BYTES} bytes)",
                     hint="delete keys with `tiercast kv del --local`",
                 )
             new = sending.ReportedKeysState(values, self._random.token(8).encode(), old.version + 1)
@@ -313,8 +312,12 @@ class Spool:
 
 def _full_error(template: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
-        f"the outbox {upward_keys.format_key(template)} is full (limit {units.format_size(limits.OUTBOX_BYTES)} of undelivered entries)",
-        hint="the entry was not stored; check that the server is online, and that `tiercast kv take` runs at the head office",
+        f"the outbox {upward_keys.format_key(template)} is full (limit {units.format_size(limits.OUTBOX_BYTES)} of "
+        "undelivered entries)",
+        hint=(
+            "the entry was not stored; check that the server is online, and that `tiercast kv take` "
+            "runs at the head office"
+        ),
     )
 
 

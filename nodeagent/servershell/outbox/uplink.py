@@ -93,9 +93,7 @@ class Uplink:
                 await self._try_parents()
             except pipe.FAILURES as error:
                 if not self._problem:
-                    _LOG.warning(
-                        "cannot deliver outbox entries and reported keys", reason=redaction.reason(error)
-                    )
+                    _LOG.warning("cannot deliver outbox entries and reported keys", reason=redaction.reason(error))
                 self._problem = redaction.reason(error)
                 delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
                 self._failures += 1
@@ -122,16 +120,12 @@ class Uplink:
         nonce = env.random.token(16)
         hello = messages.Hello(route.admission.raw, nonce, route.me.claim())
         try:
-            async with pipe.dial(
-                address, env.own, env.local_address, pipe.SharedWindow(), route.parents
-            ) as parent:
+            async with pipe.dial(address, env.own, env.local_address, pipe.SharedWindow(), route.parents) as parent:
                 with anyio.fail_after(streams.OUTBOX.silent_s):
                     await parent.send(msgspec.msgpack.encode(hello))
                     session = sending.Session(nonce, _verify_receipt(await parent.receive(), route))
                 route = msgspec.structs.replace(route, leader=max(session.receipt.leader, route.leader))
-                await self._spool.run_file_operation(
-                    functools.partial(self._handle_receipt, session, route, None)
-                )
+                await self._spool.run_file_operation(functools.partial(self._handle_receipt, session, route, None))
                 async with pipe.background_task_group() as tasks:
                     tasks.start_soon(self._receive, parent, session, route)
                     await self._send(parent, session, route)
@@ -147,14 +141,10 @@ class Uplink:
         while True:
             self._spool.notify()
             receipt = _verify_receipt(await parent.receive(), route)
-            await self._spool.run_file_operation(
-                functools.partial(self._handle_receipt, session, route, receipt)
-            )
+            await self._spool.run_file_operation(functools.partial(self._handle_receipt, session, route, receipt))
             self._failures = 0
 
-    def _handle_receipt(
-        self, session: sending.Session, route: Route, following: messages.Receipt | None
-    ) -> None:
+    def _handle_receipt(self, session: sending.Session, route: Route, following: messages.Receipt | None) -> None:
         """Process the first receipt of a session, or a following one."""
         stored = self._spool
         report = following and session.confirm(following, self._env.clock.monotonic())
@@ -177,9 +167,7 @@ class Uplink:
             batch = await self._spool.run_file_operation(next_batch) if session.may_send else None
             if batch is not None:
                 reported, reported_at = batch.remaining, now
-                await parent.send(
-                    statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch))
-                )
+                await parent.send(statements.sign(route.identity(), messages.BATCH_KIND, messages.pack(batch)))
                 if batch.entries is not None and not batch.remaining.entries:
                     await self._wait_for_more_entries()
                 continue
@@ -206,16 +194,12 @@ class Uplink:
                 positions[template] = entries.last
                 break
         for template in _rotate(list(stored.reports), self._turn):
-            if change := session.report(
-                template, stored.reports[template], stored.confirmed.get(template), now
-            ):
+            if change := session.report(template, stored.reports[template], stored.confirmed.get(template), now):
                 report = change, stored.reports[template]
                 break
         remaining = self._backlog(positions)
         if entries is None and report is None:
-            is_known = (
-                reported is not None and msgspec.structs.replace(reported, age_s=remaining.age_s) == remaining
-            )
+            is_known = reported is not None and msgspec.structs.replace(reported, age_s=remaining.age_s) == remaining
             is_urgent = reported is None or bool(reported.entries) != bool(remaining.entries)
             if is_known or session.is_awaiting_receipt or not (is_urgent or since_report_s >= BACKLOG_S):
                 return None
@@ -243,9 +227,7 @@ class Uplink:
         outbox, name = self._receipt.outboxes.get(template), upward_keys.format_key(template)
         if outbox is None:
             return f"`keys.outbox` does not list {name}"
-        if not outbox.room.fits(
-            min(limits.OUTBOX_ENTRY_BYTES, waiting.size_bytes + messages.LEAST_COST_BYTES)
-        ):
+        if not outbox.room.fits(min(limits.OUTBOX_ENTRY_BYTES, waiting.size_bytes + messages.LEAST_COST_BYTES)):
             return f"the store holds this server's share of {name} until its entries are taken"
         return self._receipt.refusal
 
@@ -253,9 +235,7 @@ class Uplink:
         """Describe the undelivered entries, or return None if this server has never had any."""
         try:
             await self._spool.load()
-            return (
-                await self._spool.run_file_operation(lambda: self._backlog({})) if self._spool.logs else None
-            )
+            return await self._spool.run_file_operation(lambda: self._backlog({})) if self._spool.logs else None
         except errors.TiercastError as error:
             return backlog.Backlog(damaged_files=1, cause=error.message[: limits.DETAIL_CHARACTERS])
 

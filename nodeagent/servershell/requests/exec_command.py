@@ -64,9 +64,7 @@ class Command(exec_stream.Stream):
     this session alone.
     """
 
-    def __init__(
-        self, order: exec_orders.RunCommand, launcher: effects.Launcher, directory: pathlib.Path
-    ) -> None:
+    def __init__(self, order: exec_orders.RunCommand, launcher: effects.Launcher, directory: pathlib.Path) -> None:
         super().__init__()
         self._order, self._launcher, self._directory = order, launcher, directory
         self._role = order.role or order.ticket

@@ -99,9 +99,7 @@ class FileReadSession:
             with anyio.move_on_after(wait_s):
                 await self._ended.wait()
         is_abandoned = self.outcome is not None and self.outcome.state != exec_messages.SUCCEEDED
-        return exec_messages.OutputChunk(
-            data, offset + len(data) if is_abandoned else self._size, self.outcome
-        )
+        return exec_messages.OutputChunk(data, offset + len(data) if is_abandoned else self._size, self.outcome)
 
     async def _part(self, offset: int, max_bytes: int) -> bytes:
         wanted = min(max_bytes, self._size - offset)

@@ -60,7 +60,9 @@ class ExecPolicy(NamedTuple):
 
 
 class ExecPolicyReader:
-    """Reads the terms from the newest accepted revision, so that a withdrawal does not wait for a maintenance window."""
+    """Reads the terms from the newest accepted revision, so that a withdrawal does not wait for a
+    maintenance window.
+    """
 
     def __init__(self, shell: core.Shell) -> None:
         self._shell = shell
@@ -80,9 +82,7 @@ class ExecPolicyReader:
                 else exec_policy.site_permissions(expanded.document, site)
             )
             placed = expanded.by_server.get(own.name, ())
-            roles: dict[str, str] = {
-                one.name: one.identity for one in placed if one.type not in model.CORE_TYPES
-            }
+            roles: dict[str, str] = {one.name: one.identity for one in placed if one.type not in model.CORE_TYPES}
             entry = expanded.document.servers.get(own.name)
             addresses = () if entry is None else tuple(entry.interfaces.values())
             self._terms, self._read_for = (
@@ -95,9 +95,7 @@ class ExecPolicyReader:
         """Return a role of the revision that the server runs, which may be older than the accepted one."""
         shell = self._shell
         for node in shell.nodes.values():
-            expanded = shell.revisions.documents.site_excerpt(
-                shell.content_of(node.name).digest, shell.admission
-            )
+            expanded = shell.revisions.documents.site_excerpt(shell.content_of(node.name).digest, shell.admission)
             for placed in node.planned.roles if node.planned else ():
                 if placed.identity == identity and expanded is not None:
                     return exec_role.RunningRole(expanded, placed, node.name)
@@ -181,9 +179,7 @@ class ExecRequests:
         need = exec_policy.SessionNeeds()
         terms = self._admit(order.ticket, need)
         directory = self._state_directory(terms, order.role)
-        file = exec_file.FileReadSession(
-            await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path)
-        )
+        file = exec_file.FileReadSession(await anyio.to_thread.run_sync(exec_file.open_within, directory, order.path))
         _LOG.info("file opened", role=order.role, path=shlex.quote(order.path[:200]))
         self._begin(order.ticket, file, terms, need, file.run)
 
@@ -243,9 +239,7 @@ class ExecRequests:
             reason = f"the server's owner has created the file {FORBIDDING_FILE} in its data directory"
             raise operations.RejectedError(exec_messages.FORBIDDEN, reason)
         if terms is None or not terms.consent.user:
-            raise operations.RejectedError(
-                exec_messages.FORBIDDEN, "the server's revision has no `exec` for its site"
-            )
+            raise operations.RejectedError(exec_messages.FORBIDDEN, "the server's revision has no `exec` for its site")
         if denial := terms.consent.denial_reason(need):
             raise operations.RejectedError(exec_messages.FORBIDDEN, f"in the server's revision, {denial}")
         return terms
@@ -267,9 +261,7 @@ class ExecRequests:
     def _session(self, ticket: str) -> _Session:
         if ticket not in self._sessions:
             is_unused = self._tickets.pop(ticket, None) is not None
-            raise operations.RejectedError(
-                exec_messages.NOT_STARTED if is_unused else exec_messages.NO_SESSION
-            )
+            raise operations.RejectedError(exec_messages.NOT_STARTED if is_unused else exec_messages.NO_SESSION)
         self._last_contact[ticket] = anyio.current_time()
         return self._sessions[ticket]
 

@@ -41,18 +41,14 @@ def command_template(
     except (role.RoleRefusedError, OSError):
         raise
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the server agent
-        raise errors.RefusedError(
-            f"the role type {placed.type!r} {role_errors.describe_unexpected(error)}"
-        ) from None
+        raise errors.RefusedError(f"the role type {placed.type!r} {role_errors.describe_unexpected(error)}") from None
     # The command stays out of the role's cgroup, where it would count as a leftover of the program.
     return msgspec.structs.replace(
         command, log_path="", bounds=msgspec.structs.replace(command.bounds, control_group="")
     )
 
 
-def _context(
-    running: RunningRole, layout: settings.ServerDirectoryLayout, launcher: effects.Launcher
-) -> role.Context:
+def _context(running: RunningRole, layout: settings.ServerDirectoryLayout, launcher: effects.Launcher) -> role.Context:
     placed = running.placed
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(

@@ -42,9 +42,7 @@ def delete_abandoned(folder: pathlib.Path, wall: float) -> None:
                 path.unlink()
 
 
-def _resolve_destination(
-    directory: pathlib.Path, order: exec_orders.Put
-) -> tuple[pathlib.Path, pathlib.Path]:
+def _resolve_destination(directory: pathlib.Path, order: exec_orders.Put) -> tuple[pathlib.Path, pathlib.Path]:
     """Return the real state directory, and the path of the destination within it. Raises `RefusedError`."""
     try:
         root = pathlib.Path(os.path.realpath(directory))
@@ -55,9 +53,7 @@ def _resolve_destination(
     if target == root or not target.is_relative_to(root):
         raise errors.RefusedError(f"{order.path[:200]!r} leads out of the role's state directory")
     if target.is_relative_to(root / OWN_FOLDER):
-        raise errors.RefusedError(
-            f"Tiercast manages the directory {OWN_FOLDER}; change its files in the document"
-        )
+        raise errors.RefusedError(f"Tiercast manages the directory {OWN_FOLDER}; change its files in the document")
     if target.exists() and not target.is_file():
         raise errors.RefusedError(f"the destination {order.path[:200]!r} is not a regular file")
     if not root.is_dir():
@@ -86,9 +82,7 @@ def _open_directory(root: pathlib.Path, folder: pathlib.Path, source_mode: int) 
             parent, is_new = opened, opened.status(name) is None
             opened = stack.enter_context(parent.child(name, create=True))
             if is_new:
-                _copy_owner_and_mode(
-                    opened.descriptor, os.fstat(parent.descriptor), _restrict_mode(0o755, source_mode)
-                )
+                _copy_owner_and_mode(opened.descriptor, os.fstat(parent.descriptor), _restrict_mode(0o755, source_mode))
         yield opened.descriptor
 
 
@@ -99,9 +93,7 @@ def _copy_owner_and_mode(descriptor: int, model: os.stat_result, mode: int) -> N
     os.fsync(descriptor)
 
 
-def _move_to_destination(
-    file: BinaryIO, partial: pathlib.Path, folder: int, name: str, source_mode: int
-) -> None:
+def _move_to_destination(file: BinaryIO, partial: pathlib.Path, folder: int, name: str, source_mode: int) -> None:
     """Move the collected data to its destination, with the owner and the mode of the file that it replaces."""
     model, mode = os.fstat(folder), MODE
     with contextlib.suppress(FileNotFoundError):
@@ -127,9 +119,7 @@ def _copy_across_file_systems(
     with contextlib.suppress(FileNotFoundError):
         os.unlink(temporary, dir_fd=folder)
     try:
-        with os.fdopen(
-            os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder), "wb"
-        ) as copy:
+        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder), "wb") as copy:
             file.seek(0)
             shutil.copyfileobj(file, copy)
             copy.flush()
@@ -147,8 +137,7 @@ class Upload(exec_stream.Stream):
         super().__init__()
         self._order, self._directory = order, directory
         self.partial = (
-            folder
-            / hashlib.sha256(f"{directory}\0{order.path}\0{order.name}\0{order.digest}".encode()).hexdigest()
+            folder / hashlib.sha256(f"{directory}\0{order.path}\0{order.name}\0{order.digest}".encode()).hexdigest()
         )
 
     def open(self) -> BinaryIO:

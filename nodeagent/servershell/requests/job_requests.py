@@ -21,9 +21,7 @@ from nodeagent.supervision import job_folder
 
 POLL_S = 0.05
 WAIT_S = 6.0  # below the time after which the coordinator gives up on a response
-REPORT_BYTES = (
-    900 * 1024
-)  # fits into one response; of a larger report, only the last two runs of each job are sent
+REPORT_BYTES = 900 * 1024  # fits into one response; of a larger report, only the last two runs of each job are sent
 LAST_LINES_CHARACTERS = 32_000  # in one report, which must cross a slow line in a few seconds
 
 
@@ -42,25 +40,19 @@ class JobRequests:
 
     def _jobs(self) -> dict[str, expansion.PlacedRole]:
         planned = (node.planned for node in self._shell.nodes.values() if node.planned is not None)
-        return {
-            placed.name: placed for node in planned for placed in node.roles if placed.type in references.JOBS
-        }
+        return {placed.name: placed for node in planned for placed in node.roles if placed.type in references.JOBS}
 
     def _folders(self) -> dict[str, job_folder.Folder]:
         return {role: job_folder.Folder(self._directory, job.identity) for role, job in self._jobs().items()}
 
     def _report(self, folders: dict[str, job_folder.Folder], known: Mapping[str, str]) -> job_messages.Report:
-        jobs = {
-            role: _without_runs_before(folder.status(), known.get(role)) for role, folder in folders.items()
-        }
+        jobs = {role: _without_runs_before(folder.status(), known.get(role)) for role, folder in folders.items()}
         if len(msgspec.json.encode(jobs)) > REPORT_BYTES:
             jobs = {role: msgspec.structs.replace(job, runs=job.runs[-2:]) for role, job in jobs.items()}
         failed = sorted(
             (age, role, run.id)
             for role, job in jobs.items()
-            for age, run in enumerate(
-                one for one in reversed(job.runs) if one.result in job_messages.FAILURES
-            )
+            for age, run in enumerate(one for one in reversed(job.runs) if one.result in job_messages.FAILURES)
             if run.id != known.get(role)
         )
         last_lines: dict[str, dict[str, str]] = {}

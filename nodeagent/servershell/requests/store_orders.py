@@ -32,8 +32,19 @@ PROBLEM_FILE: Final = "store.said"
 PROCESS: Final = "store.process"
 MODULE: Final = "coordinator.runtime.store.receive"
 AGAIN_S: Final = 2.0
-_TRACES: Final = (ORDER, PROBLEM_FILE, PROCESS, "store", "store.next", "store.late*", "store.before-*", "store.json", "snapshots",
-    "identity/authority", "identity/seed")  # fmt: skip
+_TRACES: Final = (
+    ORDER,
+    PROBLEM_FILE,
+    PROCESS,
+    "store",
+    "store.next",
+    "store.late*",
+    "store.before-*",
+    "store.json",
+    "snapshots",
+    "identity/authority",
+    "identity/seed",
+)
 """The files that a coordinator leaves in a server's directory."""
 
 _LOG = logs.Log("servershell")
@@ -53,9 +64,7 @@ class StoreOrders:
     instruction.
     """
 
-    def __init__(
-        self, layout: settings.ServerDirectoryLayout, shell: core.Shell, launcher: effects.Launcher
-    ) -> None:
+    def __init__(self, layout: settings.ServerDirectoryLayout, shell: core.Shell, launcher: effects.Launcher) -> None:
         self._layout = layout
         self._shell = shell
         self._launcher = launcher
@@ -69,9 +78,7 @@ class StoreOrders:
             if order.address:
                 return await anyio.to_thread.run_sync(self._ensure_copy_running, order)
             if self._has_mic():
-                raise errors.InUseError(
-                    "the store cannot be removed while the coordinator runs on this server"
-                )
+                raise errors.InUseError("the store cannot be removed while the coordinator runs on this server")
             await self._stop_process()
             await anyio.to_thread.run_sync(self._delete_store)
         return b""

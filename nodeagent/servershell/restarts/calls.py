@@ -1,14 +1,14 @@
 """Keeps a caller and its callee on one address and port, if they run at one site and belong to different applications.
 The module is pure.
 
-The coordinator gives both the same window, but one of them can still switch first, for example to follow a shared secret or
-because its stage has begun. The other application then no longer waits for its window. The rule depends only on the
-documents, so it also holds while the site is offline and after a restart of the agent.
+The coordinator gives both the same window, but one of them can still switch first, for example to follow a shared
+secret or because its stage has begun. The other application then no longer waits for its window. The rule depends only
+on the documents, so it also holds while the site is offline and after a restart of the agent.
 
-A side on another server is a partner, like another user of a secret (`rotation`), and reports its value when it is asked.
-Such a call counts only while both roles stay on their servers, because a role that starts on another server need not have
-waited for the new value. The second instance of a role with `standby_on` follows, but is never followed, because a coordinator
-older than 0.7.0 gives it no window.
+A side on another server is a partner, like another user of a secret (`rotation`), and reports its value when it is
+asked. Such a call counts only while both roles stay on their servers, because a role that starts on another server need
+not have waited for the new value. The second instance of a role with `standby_on` follows, but is never followed,
+because a coordinator older than 0.7.0 gives it no window.
 Roles are compared by identity, because the same switch may rename them.
 """
 
@@ -65,9 +65,7 @@ class AwaitedCalls(msgspec.Struct, frozen=True):
         return not self.switched_sides.isdisjoint(reported)
 
 
-def for_switch(
-    current: expansion.Expanded, desired: expansion.Expanded, server: names.ServerName
-) -> AwaitedCalls:
+def for_switch(current: expansion.Expanded, desired: expansion.Expanded, server: names.ServerName) -> AwaitedCalls:
     """Return the calls whose value changes when an application switches between two of its excerpts."""
     partners, sides = {}, set()
     for call, old, new in _remote_values(current, desired, server):
@@ -111,8 +109,8 @@ def _calls_between_instances(
 
 
 def following_applications(positions: Mapping[str, Position]) -> set[str]:
-    """Return the applications whose next revision has the value to which the other side of a call has already switched. An
-    application does not follow to a value that the other side is about to leave.
+    """Return the applications whose next revision has the value to which the other side of a call has already switched.
+    An application does not follow to a value that the other side is about to leave.
     """
     result = set()
     for caller, reference, follower, leader in _local_calls(positions):
@@ -127,7 +125,9 @@ def following_applications(positions: Mapping[str, Position]) -> set[str]:
 
 
 def _local_calls(positions: Mapping[str, Position]) -> Iterator[tuple[expansion.PlacedRole, str, str, str]]:
-    """Yield each caller with its reference, an application that may follow, and the application that it would follow."""
+    """Yield each caller with its reference, an application that may follow, and the application that it
+    would follow.
+    """
     hosted = {role.identity: (name, role) for name, one in positions.items() for role in one.roles}
     for name, one in positions.items():
         for caller in one.roles:
@@ -140,8 +140,8 @@ def _local_calls(positions: Mapping[str, Position]) -> Iterator[tuple[expansion.
 
 
 def _value(document: expansion.Expanded, caller: expansion.PlacedRole, reference: str) -> str | None:
-    """Return the value of a reference, or None if the caller does not run on this server in the document. Otherwise, a team
-    could start another team's waiting change by enabling or moving a caller.
+    """Return the value of a reference, or None if the caller does not run on this server in the document. Otherwise, a
+    team could start another team's waiting change by enabling or moving a caller.
     """
     for placed in (*document.roles.values(), *document.seconds):
         if placed.server == caller.server and placed.running and placed.identity == caller.identity:

@@ -22,7 +22,9 @@ PATIENCE_S = 600.0
 
 
 class Guard:
-    """Decides whether the data on this server allows a revision, and asks the voters for the handovers that it needs."""
+    """Decides whether the data on this server allows a revision, and asks the voters for the handovers that
+    it needs.
+    """
 
     def __init__(
         self,
@@ -73,8 +75,7 @@ class Guard:
             return True
         for record in self.records():
             before, after = (
-                self._documents.application_excerpt(one.digest, own, self._application)
-                for one in (current, wanted)
+                self._documents.application_excerpt(one.digest, own, self._application) for one in (current, wanted)
             )
             if before and after and (departure := departures.pending(record, own.name, before, after)):
                 self.departures[record.name] = departure
@@ -101,7 +102,10 @@ def _describe_handover_wait(
         return f"the voters of {title} must first agree that {record.holder} keeps the data"
     if record.holder in successors:
         return f"the handover to {record.successor or record.holder} must finish first"
-    text = f"{record.holder} has the current data of {title}, and must hand over to {wording.listing(map(str, successors))} first"
+    text = (
+        f"{record.holder} has the current data of {title}, and must hand over to "
+        f"{wording.listing(map(str, successors))} first"
+    )
     if record.failure or set(successors).isdisjoint(record.synced):
         text += f"; {record.failure or 'no such standby is synced'}; see `tiercast switchover {title}`"
     return text

@@ -1,8 +1,8 @@
 """The state machine of a revision that waits for the conditions of its restart. The module is pure.
 
 `restart_gate` decides, and this module collects what the gate needs to know. None of it depends on the coordinator.
-The wall clock is read every second or two, so daylight saving time and corrections of the clock take effect immediately.
-Delays are measured with the monotonic clock.
+The wall clock is read every second or two, so daylight saving time and corrections of the clock take effect
+immediately. Delays are measured with the monotonic clock.
 """
 
 import datetime as dt
@@ -23,16 +23,16 @@ READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
 TURN_S = 60.0  # how long a turn is assumed to take if nobody can confirm that it has ended
 QUICK_TURN_S = 3.0  # the head start of each turn, so that the servers ask for their permits in order
-QUEUE_S = (
-    3.0  # for the coordinator to queue a server, which it does not do while the server waits for a partner
-)
+QUEUE_S = 3.0  # for the coordinator to queue a server, which it does not do while the server waits for a partner
 PERMIT_S = restart_permits.UNUSED_S / 2  # the relay may soon give an unused permit to another server
 VERIFY_S = 15.0  # between checks whether a denied permit waits for a server that has moved to another relay
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 SET_BACK_S = 60.0  # a smaller step of the clock is an ordinary adjustment
 
 _Reason = restart_gate.Reason
-_CLEARANCE = f"the coordinator reports that enough other replicas are ready, or has been silent for {limits.STALE_S:.0f} s"
+_CLEARANCE = (
+    f"the coordinator reports that enough other replicas are ready, or has been silent for {limits.STALE_S:.0f} s"
+)
 
 
 class State(enum.Enum):
@@ -145,11 +145,11 @@ class PendingRestart:
         self._granted_at.clear()
         self._postponement.reset_responses()
 
-    # --- time ----------------------------------------------------------------------------------------------------------
+    # --- time ---------------------------------------------------------------------------------------------------------
 
     def take_due_clock_reading(self, now: float) -> bool:
-        """Return whether the caller should now read the wall clock and pass it to `check_conditions`. If so, also schedule the
-        next reading.
+        """Return whether the caller should now read the wall clock and pass it to `check_conditions`. If so, also
+        schedule the next reading.
         """
         if self.deadline is None or now < self.deadline:
             return False
@@ -179,33 +179,27 @@ class PendingRestart:
         was_set_back = wall < self._wall - SET_BACK_S
         self._wall, self._failed, self._unready, self._is_doubtful = wall, failed, unready, is_doubtful
         self._partners.active_roles = active
-        if self.schedule.lacks or (
-            wall < self.schedule.frozen_until and not self._partners.any_uses_new_secret
-        ):
+        if self.schedule.lacks or (wall < self.schedule.frozen_until and not self._partners.any_uses_new_secret):
             self._open_until, self._turns_began = -math.inf, None
         elif self._is_in_window(self.schedule):
             self._open_until = now + GRACE_S
         elif was_set_back:  # only a wrong clock has opened the window
             self._open_until, self._turns_began = -math.inf, None
         self._advance(self.schedule, now)
-        if (
-            self.state is State.CLOSED
-            and self.wait is not None
-            and self.wait.until > wall + limits.HEARTBEAT_S
-        ):
+        if self.state is State.CLOSED and self.wait is not None and self.wait.until > wall + limits.HEARTBEAT_S:
             # This wait may last for days, so it shares the wake-ups of the heartbeats.
             self.deadline = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S
 
     def _is_in_window(self, waiting: planning.Schedule) -> bool:
-        situation = restart_gate.Situation(
-            wall=self._wall, zone=waiting.zone, is_clock_doubtful=self._is_doubtful
-        )
+        situation = restart_gate.Situation(wall=self._wall, zone=waiting.zone, is_clock_doubtful=self._is_doubtful)
         return isinstance(
             restart_gate.may_restart(_restart_without_keep(waiting), situation), restart_gate.RestartAllowed
         )
 
     def _turn_at(self, turn_s: float) -> float:
-        """Return when this server's turn begins if each turn takes `turn_s`, or minus infinity before the first turn."""
+        """Return when this server's turn begins if each turn takes `turn_s`, or minus infinity before the
+        first turn.
+        """
         if self.schedule is None or self._turns_began is None:
             return -math.inf
         return self._turns_began + self.schedule.turn * turn_s
@@ -220,7 +214,7 @@ class PendingRestart:
         """Return whether the earlier turns have ended or have used up their time."""
         return waiting.is_cleared or now >= self._turn_at(TURN_S)
 
-    # --- transitions ---------------------------------------------------------------------------------------------------
+    # --- transitions --------------------------------------------------------------------------------------------------
 
     @property
     def _unprotected_roles(self) -> Collection[names.RoleName]:
@@ -231,9 +225,7 @@ class PendingRestart:
         listed = set(roles)
         return bool(listed) and listed.issubset(self._unprotected_roles)
 
-    def _situation(
-        self, waiting: planning.Schedule, now: float, *, have_agreed: bool
-    ) -> restart_gate.Situation:
+    def _situation(self, waiting: planning.Schedule, now: float, *, have_agreed: bool) -> restart_gate.Situation:
         """Add what this server observes to the facts of the signed target."""
         partners = self._partners
         return restart_gate.Situation(
@@ -248,9 +240,7 @@ class PendingRestart:
             is_queued=(waiting.is_queued or now < self._queued_until)
             and not (partners.is_rotation_impaired or self._are_down(waiting.repairs)),
             # Unlike the wait for a partner, a poll does not pass the turn on to another server.
-            ahead=partners.pending_poll
-            if self._has_turn(waiting, now)
-            else "the replicas that restart earlier",
+            ahead=partners.pending_poll if self._has_turn(waiting, now) else "the replicas that restart earlier",
             busy=self._postponement.status_note,
             partner=partners.wait_reason(now) if have_agreed else "",
             is_following=partners.any_uses_new_secret,
@@ -262,11 +252,7 @@ class PendingRestart:
             return
         if waiting.is_overdue:
             self._due_by = min(self._due_by, now + TURN_S)
-        if (
-            self.wait is not None
-            and self.wait.reason is _Reason.SECRET
-            and not self._partners.wait_reason(now)
-        ):
+        if self.wait is not None and self.wait.reason is _Reason.SECRET and not self._partners.wait_reason(now):
             self._postponement.reset_responses()  # the programs may have agreed long ago
             self._queued_until = now + QUEUE_S if waiting.relies_on_queue else -math.inf
         have_agreed = self._postponement.is_over(
@@ -300,7 +286,7 @@ class PendingRestart:
         is_silent = self._silent_since < math.inf
         return restart_gate.Wait(_Reason.TURN, "a response from the site relay" if is_silent else "")
 
-    # --- busy programs -------------------------------------------------------------------------------------------------
+    # --- busy programs ------------------------------------------------------------------------------------------------
 
     def next_program_to_ask(self, now: float) -> tuple[int, names.RoleName] | None:
         """If it is time to ask a program whether it postpones the restart, return a sequence number and the role."""
@@ -322,15 +308,11 @@ class PendingRestart:
             self._open_until, self._turns_began = -math.inf, None
         self._advance(self.schedule, now)
 
-    # --- shared secrets ------------------------------------------------------------------------------------------------
+    # --- shared secrets -----------------------------------------------------------------------------------------------
 
     def partners_due_for_poll(self, now: float) -> Mapping[names.ServerName, str]:
         """If it is time to ask the servers that share a rotated secret for their progress, return their addresses."""
-        return (
-            {}
-            if self.is_due
-            else self._partners.addresses_due_for_poll(now, is_closed=self.state is State.CLOSED)
-        )
+        return {} if self.is_due else self._partners.addresses_due_for_poll(now, is_closed=self.state is State.CLOSED)
 
     def on_partner_reports(self, reports: Mapping[names.ServerName, rotation.Progress], now: float) -> None:
         """Handle the progress of the servers that share a rotated secret. Servers that are offline are missing."""
@@ -356,17 +338,12 @@ class PendingRestart:
             invites=reason is _Reason.SECRET and self._is_in_window(waiting),
         )
 
-    # --- the permit ----------------------------------------------------------------------------------------------------
+    # --- the permit ---------------------------------------------------------------------------------------------------
 
     def next_request(self, now: float) -> tuple[int, restart_permits.Request] | None:
         """If it is time to ask for a restart permit, return a sequence number and the request."""
         waiting = self.schedule
-        if (
-            waiting is None
-            or waiting.permit is None
-            or self.state is not State.AWAITING_PERMIT
-            or now < self._ask_at
-        ):
+        if waiting is None or waiting.permit is None or self.state is not State.AWAITING_PERMIT or now < self._ask_at:
             return None
         self._ask_at, self._requests = math.inf, self._requests + 1
         return self._requests, self._request(waiting, now)
@@ -451,12 +428,10 @@ class PendingRestart:
             return ""
         if (waiting.relays and now < self._silent_since + TURN_S) or (waiting.peers and reported is None):
             return None
-        others = [
-            restart_permits.with_reported_state(replica, reported or {}) for replica in waiting.replicas
-        ]
+        others = [restart_permits.with_reported_state(replica, reported or {}) for replica in waiting.replicas]
         return waiting.permit.verdict(names.ServerName(waiting.server), others, self._unprotected_roles)
 
-    # --- the report ----------------------------------------------------------------------------------------------------
+    # --- the report ---------------------------------------------------------------------------------------------------
 
     @property
     def status_note(self) -> tuple[str, str]:
@@ -518,8 +493,8 @@ def _describe_window(wait: restart_gate.Wait, waiting: planning.Schedule) -> str
         )
     if (zone := rollout_settings.find_zone(waiting.zone)) is None:
         return (
-            f"revision {waiting.revision} cannot start, because this server does not know the time zone {waiting.zone}; "
-            "install the package tzdata and restart the server agent"
+            f"revision {waiting.revision} cannot start, because this server does not know the time zone "
+            f"{waiting.zone}; install the package tzdata and restart the server agent"
         )
     is_daily = maintenance_windows.Window.parse(waiting.period).is_daily
     opens = dt.datetime.fromtimestamp(wait.until, zone).strftime("at %H:%M" if is_daily else "on %a at %H:%M")

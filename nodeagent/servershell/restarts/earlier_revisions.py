@@ -50,8 +50,8 @@ class EarlierRevisionChoice:
         digests: tuple[names.Digest, names.Digest],
         excerpt: Excerpts,
     ) -> objects.RevisionPointer | None:
-        """Return the one of the `stored` revisions that the server starts before it makes `switch`, or None. `digests` are
-        the documents on either side of the switch.
+        """Return the one of the `stored` revisions that the server starts before it makes `switch`, or None. `digests`
+        are the documents on either side of the switch.
         """
         by_number = {pointer.revision: pointer for pointer in stored}
         if pointer := by_number.get(

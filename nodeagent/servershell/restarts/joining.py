@@ -1,4 +1,5 @@
-"""Decides which revision a server starts if it has no record of what it ran, as after a replacement. The module is pure.
+"""Decides which revision a server starts if it has no record of what it ran, as after a replacement. The module is
+pure.
 
 The target cannot name the revision that a site runs, because a site also changes its revision while it is offline.
 The server therefore asks the other servers of its site and the coordinator.
@@ -27,7 +28,9 @@ def peers(expanded: expansion.Expanded, own: objects.Admission) -> dict[names.Se
 
 
 def site_may_run_other_revision(target: objects.Target, active_body: bytes, own: objects.Admission) -> bool:
-    """Return whether a window, a freeze or a rollout may keep a server's site on another revision than the active one."""
+    """Return whether a window, a freeze or a rollout may keep a server's site on another revision than the
+    active one.
+    """
     if target.early is not None:
         return True
     if (restart_policy := target.restart_policy) is None or not restart_policy.pending:
@@ -42,9 +45,7 @@ def site_may_run_other_revision(target: objects.Target, active_body: bytes, own:
 
 
 def _may_wait(policy: objects.RestartPolicy, owed: objects.RestartConditions, site: names.SiteName) -> bool:
-    return bool(
-        owed.period or restarts.frozen_until(policy, owed, site) or policy.hold.is_held_by_halted_rollout
-    )
+    return bool(owed.period or restarts.frozen_until(policy, owed, site) or policy.hold.is_held_by_halted_rollout)
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -59,9 +60,7 @@ class Evidence:
     affect it without waiting, so a peer may run a revision for which this server was still waiting.
     """
 
-    def __init__(
-        self, target: objects.Target, active_body: bytes, own: objects.Admission, affects: Affects
-    ) -> None:
+    def __init__(self, target: objects.Target, active_body: bytes, own: objects.Admission, affects: Affects) -> None:
         self._affects = affects
         self._generation, self._own = target.generation, own
         self._policy = target.restart_policy or objects.RestartPolicy("")
@@ -92,9 +91,7 @@ class Evidence:
                 return True
         return False
 
-    def has_replica_behind(
-        self, old: Revision, new: Revision, running_old: Collection[names.ServerName]
-    ) -> bool:
+    def has_replica_behind(self, old: Revision, new: Revision, running_old: Collection[names.ServerName]) -> bool:
         """Return whether one of the peers `running_old` has yet to start a change that `new` makes to a program of this
         server.
         """
@@ -121,10 +118,10 @@ class Evidence:
         )
         return owed is not None and _may_wait(self._policy, owed, self._own.site)
 
-    def _conditions(
-        self, server: names.ServerName, old: Revision, new: Revision
-    ) -> objects.RestartConditions | None:
-        """A recovery keeps the revision numbers of the pending changes, so they apply within an earlier generation too."""
+    def _conditions(self, server: names.ServerName, old: Revision, new: Revision) -> objects.RestartConditions | None:
+        """A recovery keeps the revision numbers of the pending changes, so they apply within an earlier
+        generation too.
+        """
         since = old.version.revision if old.version.generation == new.version.generation else 0
         return restarts.conditions(self._policy, self._servers, server, since, new.version.revision)
 
@@ -132,6 +129,6 @@ class Evidence:
 def unverified_start_warning(revision: int) -> str:
     """Return the warning of a server that has started a revision without a response from its site."""
     return (
-        f"it started revision {revision} regardless of windows and freezes, because neither its site nor the coordinator "
-        "said which revision the site runs; check its programs (this warning ends with its next revision)"
+        f"it started revision {revision} regardless of windows and freezes, because neither its site nor the "
+        "coordinator said which revision the site runs; check its programs (this warning ends with its next revision)"
     )

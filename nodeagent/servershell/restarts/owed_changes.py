@@ -1,5 +1,5 @@
-"""Selects the pending changes of the target that set the conditions of one switch, and the earlier revision that a server
-runs before it makes that switch. The module is pure.
+"""Selects the pending changes of the target that set the conditions of one switch, and the earlier revision that a
+server runs before it makes that switch. The module is pure.
 """
 
 import msgspec
@@ -64,8 +64,8 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         ]
 
     def revision_to_return_to(self, server: names.ServerName) -> int:
-        """If the switch leaves an unconfirmed revision and would start a release outside its window, return the revision
-        that the server ran before. Otherwise, return 0.
+        """If the switch leaves an unconfirmed revision and would start a release outside its window, return the
+        revision that the server ran before. Otherwise, return 0.
         """
         for entry in self._returns(server):
             if self.runs.revision == entry.unconfirmed != self.desired.revision:
@@ -80,11 +80,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
             return 0
         since = self.runs.revision if self.runs.generation == self.desired.generation else 0
         changes = restarts.changes_of_server(
-            (
-                one
-                for one in restart_policy.pending
-                if restarts.applies_to_switch(one, since, self.desired.revision)
-            ),
+            (one for one in restart_policy.pending if restarts.applies_to_switch(one, since, self.desired.revision)),
             site_reader.server_names(self.active_body),
             own.name,
         )
@@ -143,7 +139,9 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
 
 
 class KeepOfSwitch:
-    """Remembers the `keep` of the switch that is due or has last taken place, for the copies of a role on this server."""
+    """Remembers the `keep` of the switch that is due or has last taken place, for the copies of a role on
+    this server.
+    """
 
     def __init__(self) -> None:
         self.replicas = 0

@@ -95,7 +95,9 @@ class Agent(Protocol):
         """Return the revision that an application runs, or the oldest one of the server if the name is empty."""
 
     async def package(self, peer: peers_.PeerIdentity, admission: bytes, application: str) -> bytes:
-        """Return an application's revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have it."""
+        """Return an application's revision as a `revision_package`. Raises `NotAllowedError` if the peer may not have
+        it.
+        """
 
 
 class Listener:
@@ -118,17 +120,13 @@ class Listener:
             with contextlib.closing(stream):
                 await stream.send(msgspec.msgpack.encode(self._report()))
                 if self._agent is not None:
-                    request = msgspec.msgpack.decode(
-                        await stream.receive(), type=PackageRequest | WatchRequest
-                    )
+                    request = msgspec.msgpack.decode(await stream.receive(), type=PackageRequest | WatchRequest)
                     if not isinstance(request, PackageRequest):
                         if self._serve_watch is not None:
                             await self._serve_watch(stream, request.get("services", b""))
                         return
                     package = await self._agent.package(stream.peer, request.admission, request.application)
-                    for offset in range(
-                        0, len(package) + PIECE_BYTES, PIECE_BYTES
-                    ):  # the last piece is empty
+                    for offset in range(0, len(package) + PIECE_BYTES, PIECE_BYTES):  # the last piece is empty
                         await stream.send(package[offset : offset + PIECE_BYTES])
                     await stream.receive()  # the client closes first, so that it gets the whole response
 
@@ -188,9 +186,7 @@ async def query_replicas(
 ) -> dict[names.RoleName, bool]:
     """Return whether each replica is up and stays up. The replicas of a server that does not respond are left out."""
     result: dict[names.RoleName, bool] = {}
-    for peer, report in (
-        await fetch_peer_states(env, {peer: peer.address for peer in peers}, application)
-    ).items():
+    for peer, report in (await fetch_peer_states(env, {peer: peer.address for peer in peers}, application)).items():
         if report.not_ready is None or (report.is_due and peer.goes_first):
             down = frozenset(peer.roles)
         else:
@@ -204,9 +200,7 @@ async def fetch_progress(
 ) -> dict[names.ServerName, rotation.Progress]:
     """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
     return {
-        name: msgspec.structs.replace(
-            report.progress, is_behind=report.progress.is_behind or report.target < own
-        )
+        name: msgspec.structs.replace(report.progress, is_behind=report.progress.is_behind or report.target < own)
         for name, report in (await fetch_peer_states(env, addresses, application)).items()
         if report.progress is not None
     }

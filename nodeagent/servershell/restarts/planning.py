@@ -82,14 +82,14 @@ class Switch(msgspec.Struct, frozen=True):
     is_server_in_use: bool = False
     """Whether the server runs any role, in which case an application's first role waits too."""
     interrupts_rotation: bool = False
-    """Whether the programs may still be taking a new secret. A program that waits for a download would keep the old one."""
+    """Whether the programs may still be taking a new secret. A program that waits for a download would keep the old
+    one.
+    """
 
     def document_for_counting(self, keep_per: str) -> expansion.Expanded:
         """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
         sets = standby.groups(self.wanted).values()
-        is_local = keep_per == replica_sets.SITE and all(
-            standby_group.site is not None for standby_group in sets
-        )
+        is_local = keep_per == replica_sets.SITE and all(standby_group.site is not None for standby_group in sets)
         return self.wanted if is_local or self.read_whole is None else self.read_whole()
 
 
@@ -130,9 +130,7 @@ def schedule(
     sites = own.site, topology.site_by_server(wanted.document).get(own.name, own.site)
     document = wanted.document if own.site in wanted.document.sites else current.document
     facts = restart_gate.situation(restart_policy, owed, own.server_id, sites, document)
-    shared = rotations.for_switch(
-        current, wanted, own.name, restart_policy.promoted, binds_replicas=owed.rotates
-    )
+    shared = rotations.for_switch(current, wanted, own.name, restart_policy.promoted, binds_replicas=owed.rotates)
     # A server without roles may already run the revision of a rotation for which the rest of its site is waiting.
     joins_rotation = owed.rotates and topology.placement_of(current.document, own.name) is not None
     if joins_rotation and owed.period and shared is None:  # the site may rotate before the window opens
@@ -197,9 +195,7 @@ def _with_turn_and_permit(
     needs_clearance = bool(owed.period and turn) and not replica_sets.ReplicaDistribution(
         whole, restart_policy.promoted
     ).is_local(server, sets, owed.keep, owed.keep_per)
-    local_turn = (
-        len(earlier) if is_rearranged else len({ranks[other] for other in earlier}) + bool(rearranged)
-    )
+    local_turn = len(earlier) if is_rearranged else len({ranks[other] for other in earlier}) + bool(rearranged)
     relays = tuple((relay.address, relay.port) for relay in topology.site_relays(switch.current, server))
     planned = msgspec.structs.replace(
         planned,
@@ -210,7 +206,8 @@ def _with_turn_and_permit(
     can_ask = relays or is_cut_off or planned.rotation
     if not can_ask or (permit := _permit_request(owed, switch, changing, planned.rotation)) is None:
         return planned
-    # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it is.
+    # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it
+    # is.
     is_uncertain = planned.is_cleared or (restart_policy.cleared is None and not is_cut_off)
     permit = msgspec.structs.replace(
         permit,
@@ -267,9 +264,7 @@ def _peers(
     for replica in replicas:
         roles.setdefault(replica.server, []).append(replica.role)
     return tuple(
-        restart_permits.Peer(
-            place.control_address, tuple(listed), (ranks[other], other) < (ranks[server], server)
-        )
+        restart_permits.Peer(place.control_address, tuple(listed), (ranks[other], other) < (ranks[server], server))
         for other, listed in roles.items()
         if (place := topology.placement_of(switch.current.document, other)) is not None
     )

@@ -85,4 +85,6 @@ class Postponement:
         # every new text is an ack that crosses the site's line
         if not self.status_note.startswith(f"{role} "):
             cause = reason[: limits.DETAIL_CHARACTERS // 3]
-            self.status_note = f"{role} {restarts.POSTPONES} for up to {durations.format_duration(limit_s)} (restart_when: {cause})"
+            self.status_note = (
+                f"{role} {restarts.POSTPONES} for up to {durations.format_duration(limit_s)} (restart_when: {cause})"
+            )

@@ -1,8 +1,8 @@
 """The timer that reverts an unconfirmed revision on this server. The module is pure.
 
 The timer starts when the server accepts the revision. It uses the monotonic clock, so changes of the wall clock
-have no effect. The start time is stored on disk (`effective.ConfirmationStart`), so the timer survives a restart of the server
-agent. After a reboot, the timer counts as expired, because the elapsed time is unknown.
+have no effect. The start time is stored on disk (`effective.ConfirmationStart`), so the timer survives a restart of the
+server agent. After a reboot, the timer counts as expired, because the elapsed time is unknown.
 
 An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until the
 coordinator reports that it has been confirmed. If the coordinator undoes the revision instead, the deadline stays in
@@ -52,7 +52,9 @@ class RevertTimer:
         return min(coming if self._until is None else (*coming, self._until), default=None)
 
     def overdue_return(self, runs: names.Version) -> int:
-        """If an unconfirmed revision was undone and has passed its deadline, return the revision before it, or else 0."""
+        """If an unconfirmed revision was undone and has passed its deadline, return the revision before it,
+        or else 0.
+        """
         overdue = (one for one in self._undone if one.at <= self._polled_at)
         return next((one.previous.revision for one in overdue if one.previous < runs <= one.newest), 0)
 
@@ -72,7 +74,9 @@ class RevertTimer:
             self.expired = self.restarted = False
 
     def restore(self, undone: Iterable[_Deadline]) -> None:
-        """Restore the result of `undone_deadlines`, after `resume`. If the machine has rebooted, they have all passed."""
+        """Restore the result of `undone_deadlines`, after `resume`. If the machine has rebooted, they have
+        all passed.
+        """
         self._undone = [one if self._is_same_boot else msgspec.structs.replace(one, at=0.0) for one in undone]
 
     def undone_deadlines(self, target: objects.Target) -> tuple[_Deadline, ...]:
@@ -105,7 +109,9 @@ class RevertTimer:
         return is_new and unconfirmed is not None
 
     def _follow_deadline(self, target: objects.Target, now: float) -> None:
-        """Note the deadline of the target's unconfirmed revision, and keep that of a revision which the target undoes."""
+        """Note the deadline of the target's unconfirmed revision, and keep that of a revision which the
+        target undoes.
+        """
         self._undone, self._current, self._polled_at = list(self.undone_deadlines(target)), None, now
         if target.unconfirmed is not None:
             self._current = _Deadline(

@@ -4,7 +4,8 @@ A server whose waiting revision rotates such a secret asks the other users, its 
 coordinator is not involved, so these rules also hold at a site that is offline:
 
 - The first server switches only when every partner that responds can follow: the partner has its downloads, and its
-  programs do not postpone the restart. Only responses count that the server has requested since it may start the revision.
+  programs do not postpone the restart. Only responses count that the server has requested since it may start the
+  revision.
 - The server of a provider, such as the database, switches before the servers of its clients.
 - As soon as one partner uses the new version, the others follow, whatever their window, freeze or rollout says. They
   still restart one at a time.
@@ -57,7 +58,9 @@ class Rotation(msgspec.Struct, frozen=True):
     partners: Mapping[names.ServerName, str]
     """The address of each partner."""
     is_provider: bool
-    """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block each other."""
+    """Whether this server runs a provider. Such a server waits for no other provider, so two cannot block
+    each other.
+    """
     own_successors: frozenset[names.RoleName] = frozenset()
     """The instances on this server that become providers if they take over; see `Secret.successors`."""
     is_joining: bool = False
@@ -88,16 +91,12 @@ def for_switch(
         targets = first.union(sorted(shared.servers - first - {server})[:PARTNERS])
         for name in sorted(targets):
             # The partner listens at the address of the revision that it runs.
-            place = topology.placement_of(current.document, name) or topology.placement_of(
-                wanted.document, name
-            )
+            place = topology.placement_of(current.document, name) or topology.placement_of(wanted.document, name)
             assert place is not None
             partners[name] = place.control_address
         groups = {standby.name_of(role) for role in providers if role.lease}
         successors = [
-            role
-            for role in shared.users
-            if role.lease and role not in providers and standby.name_of(role) in groups
+            role for role in shared.users if role.lease and role not in providers and standby.name_of(role) in groups
         ]
         own_successors.update(role.name for role in successors if role.server == server)
         secrets.append(
@@ -128,9 +127,7 @@ def _standby_servers(
         serving = role.server if group is None else replica_sets.active_server(group, promoted)
         active.setdefault(role.server, []).append(serving)
     return {
-        name: None if servers[0] == server else servers[0]
-        for name, servers in active.items()
-        if name not in servers
+        name: None if servers[0] == server else servers[0] for name, servers in active.items() if name not in servers
     }
 
 
@@ -212,14 +209,10 @@ class Partners:
     def _secrets(self) -> tuple[Secret, ...]:
         return () if self._rotation is None else self._rotation.secrets
 
-    def _runs_new_version(
-        self, secret: Secret, roles: Collection[tuple[names.ServerName, names.RoleName]]
-    ) -> bool:
+    def _runs_new_version(self, secret: Secret, roles: Collection[tuple[names.ServerName, names.RoleName]]) -> bool:
         """Return whether one of these roles is running with the new version of a secret."""
         reports = self._reports or {}
-        return any(
-            name in reports and secret.pin in reports[name].running.get(role, ()) for name, role in roles
-        )
+        return any(name in reports and secret.pin in reports[name].running.get(role, ()) for name, role in roles)
 
     def _reported_activity(self, server: names.ServerName, role: names.RoleName) -> bool | None:
         """Return whether an instance of a standby set is active, or None if its server has not reported that."""
@@ -291,13 +284,13 @@ class Partners:
         responding = {None, *(self._reports or ())}
         idle = {name for name, active in secret.standbys.items() if active in responding}
         modes = {one: self._reported_activity(*one) for one in self._current_providers(secret)}
-        return [
-            one for one, is_active in modes.items() if is_active or (is_active is None and one[0] not in idle)
-        ]
+        return [one for one, is_active in modes.items() if is_active or (is_active is None and one[0] not in idle)]
 
     @property
     def pending_poll(self) -> str:
-        """Describe the request whose responses this server needs before it switches first, or return an empty string."""
+        """Describe the request whose responses this server needs before it switches first, or return an
+        empty string.
+        """
         if self._rotation is None or self._are_reports_current:
             return ""
         return f"asking the other users of the secret {self._rotation.secrets[0].name}"
@@ -308,9 +301,7 @@ class Partners:
             return ""
         return next(self._obstacles(self._rotation, self._reports, now), "")[: limits.DETAIL_CHARACTERS // 2]
 
-    def _obstacles(
-        self, rotation: Rotation, reports: Mapping[names.ServerName, Progress], now: float
-    ) -> Iterator[str]:
+    def _obstacles(self, rotation: Rotation, reports: Mapping[names.ServerName, Progress], now: float) -> Iterator[str]:
         for secret in rotation.secrets:
             providers = () if self._runs_provider(rotation) else {name for name, _ in secret.providers}
             for name in dict.fromkeys(name for name, _ in secret.users if name in reports):

@@ -6,7 +6,8 @@ document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
 processes keep their current configuration. A revision that is due still waits while it would endanger data
-(`data_guard`). An urgent fix does not wait for a later revision (`earlier_revisions`). If the document has applications, all of this applies to each of them separately (`running_set`).
+(`data_guard`). An urgent fix does not wait for a later revision (`earlier_revisions`). If the document has
+applications, all of this applies to each of them separately (`running_set`).
 
 A server that has no record of what it ran starts nothing while its site may be waiting for a change. It first looks up
 the revision that its site runs (`downloads.site_revision`), and then waits like the other servers.
@@ -169,9 +170,7 @@ class RevisionTracker:
         target = self._verifier.content.target
         self.revert_timer.resume(None if target is None else target.content, began, machine)
 
-    def restore(
-        self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]
-    ) -> None:
+    def restore(self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]) -> None:
         """Restore the running revision after a restart of the server agent, so that a newer revision still waits
         for its maintenance window.
 
@@ -234,9 +233,7 @@ class RevisionTracker:
                 return None
             state = (content.record.raw, content.target.raw), content.runs, one.roles_from, one.is_guess
             groups.setdefault(state, []).extend(() if one is self else (one.application,))
-        parts = tuple(
-            effective.KeptApplications(tuple(group), *state) for state, group in groups.items() if group
-        )
+        parts = tuple(effective.KeptApplications(tuple(group), *state) for state, group in groups.items() if group)
         before = self._kept
         owners, undone = self.documents.owners, self.revert_timer.undone_deadlines(newest)
         self._kept = effective.KeptRevision(newest.serial, *next(iter(groups)), parts, owners, undone)
@@ -251,9 +248,7 @@ class RevisionTracker:
         target = self._verifier.content.target
         timer_starts = target is not None and self.revert_timer.update(target.content, now)
         due = self.due_revision(own, now)
-        self.start_if_allowed(
-            own, None if due is None or self.deferral.renew_expired_permit(now) else due, now
-        )
+        self.start_if_allowed(own, None if due is None or self.deferral.renew_expired_permit(now) else due, now)
         self._verifier.in_use = frozenset({self.content.digest})
         return timer_starts
 
@@ -283,15 +278,11 @@ class RevisionTracker:
             # A new server needs a document to find its relays.
             assert accepted.target is not None
             self.content = accepted.with_running(
-                effective.running_revision(
-                    accepted.target.content, self._server, names.SiteName(""), expired=True
-                )
+                effective.running_revision(accepted.target.content, self._server, names.SiteName(""), expired=True)
             )
         return None
 
-    def _plan(
-        self, own: objects.Admission | None, wanted: mirror.Content, now: float, *, follows_call: bool
-    ) -> None:
+    def _plan(self, own: objects.Admission | None, wanted: mirror.Content, now: float, *, follows_call: bool) -> None:
         """Pass the conditions of the `wanted` revision to `deferral`. A change to another application gives the waiting
         change a new revision number, but must not make its wait start again.
         """
@@ -320,11 +311,7 @@ class RevisionTracker:
         return owed is not None and not owed.period
 
     def _change_fingerprint(self, own: objects.Admission | None, wanted: mirror.Content) -> object:
-        site = (
-            self.documents.site_excerpt(wanted.digest, own)
-            if self.application == applications.DEFAULT
-            else None
-        )
+        site = self.documents.site_excerpt(wanted.digest, own) if self.application == applications.DEFAULT else None
         release = None if site is None else release_labels.current(site.document)
         return self.documents.nodes(wanted.digest, own, self.application), release
 
@@ -353,7 +340,9 @@ class RevisionTracker:
         return self.documents.application_excerpt(digest, own, self.application)
 
     def affects(self, old: expansion.Expanded, new: expansion.Expanded, server: names.ServerName) -> bool:
-        """Return whether a switch between two results of `application_excerpt` changes what this application governs on a server."""
+        """Return whether a switch between two results of `application_excerpt` changes what this application governs on
+        a server.
+        """
         return self._upgrades(old, new) or planning.changes_roles(old, new, server)
 
     def _upgrades(self, old: expansion.Expanded, new: expansion.Expanded) -> bool:
@@ -410,12 +399,7 @@ class RevisionTracker:
         newest, current = self._newest_content(own), self.content
         if own is None or newest.target is None or not newest.target.content.earlier_revisions:
             return newest
-        if (
-            current.target is None
-            or current.digest == newest.digest
-            or self.is_lost
-            or self.earlier.has_older_workers
-        ):
+        if current.target is None or current.digest == newest.digest or self.is_lost or self.earlier.has_older_workers:
             return newest
         named = effective.earlier_revisions(newest.target.content, own.site)
         stored = [pointer for pointer in named if pointer.digest in self._verifier.bodies]
@@ -425,9 +409,7 @@ class RevisionTracker:
         pointer = self.earlier.choose(own, switch, stored, (current.digest, newest.digest), excerpt)
         return newest if pointer is None else newest.with_running(pointer)
 
-    def _switch_to(
-        self, target: objects.Target, wanted: mirror.Content
-    ) -> owed_changes.RevisionSwitch | None:
+    def _switch_to(self, target: objects.Target, wanted: mirror.Content) -> owed_changes.RevisionSwitch | None:
         if (active_body := self._verifier.bodies.get(target.active.digest)) is None:
             return None
         versions = self.content.version, wanted.version
@@ -458,9 +440,7 @@ class RevisionTracker:
         if own is None or unconfirmed is None or own.state is not objects.AdmissionState.PLACED:
             return ""
         digest = unconfirmed.previous.digest
-        previous = (
-            None if wanted.digest in {digest, self.content.digest} else self.application_excerpt(digest, own)
-        )
+        previous = None if wanted.digest in {digest, self.content.digest} else self.application_excerpt(digest, own)
         return (
             ""
             if previous is None
@@ -468,10 +448,10 @@ class RevisionTracker:
         )
 
     def _available_items(self, wanted: expansion.Expanded) -> frozenset[str]:
-        """Return the items for which a switch to `wanted` need not wait. Only `default` waits for Tiercast's release."""
-        release = (
-            None if self.application == applications.DEFAULT else release_labels.current(wanted.document)
-        )
+        """Return the items for which a switch to `wanted` need not wait. Only `default` waits for
+        Tiercast's release.
+        """
+        release = None if self.application == applications.DEFAULT else release_labels.current(wanted.document)
         return frozenset(() if release is None else (release.digest,)).union(*self.stock.values())
 
     @property
@@ -530,9 +510,7 @@ class RevisionTracker:
         self.keep.note_target(target, None if wanted.digest == self.content.digest else wanted.version)
         if self._removes_unknown_role(wanted.digest, own):
             target = owed_changes.with_all_changes(target, wanted.target.content)
-        if wanted.digest == self.content.digest or (
-            target.restart_policy is None and not self.revert_timer.expired
-        ):
+        if wanted.digest == self.content.digest or (target.restart_policy is None and not self.revert_timer.expired):
             return None
         move, new_body = (
             self._switch_to(target, self._newest_content(own)),
@@ -554,9 +532,7 @@ class RevisionTracker:
         # An urgent fix, whose document may still be in transit, starts first and may bring the value of the call.
         follows_call = follows_call and not move.postponed_fix(own)
         move = move.for_next_start(own, wanted.version)
-        owed = move.conditions(own.name) or move.conditions_of_partners(
-            rotation.for_switch(old, new, own.name)
-        )
+        owed = move.conditions(own.name) or move.conditions_of_partners(rotation.for_switch(old, new, own.name))
         if owed is None:
             return None
         self.keep.note_conditions(owed)
@@ -583,9 +559,7 @@ class RevisionTracker:
 
     def _removes_unknown_role(self, digest: names.Digest, own: objects.Admission) -> bool:
         is_default = self.documents.has_several_applications and self.application == applications.DEFAULT
-        return is_default and owed_changes.removes_unknown_role(
-            self.documents, self.content.digest, digest, own
-        )
+        return is_default and owed_changes.removes_unknown_role(self.documents, self.content.digest, digest, own)
 
     def _read_whole(
         self, digest: names.Digest, body: bytes, own: objects.Admission, restart_policy: objects.RestartPolicy
@@ -598,9 +572,7 @@ class RevisionTracker:
             )
             self._whole = digests, replica_sets.without_added_replicas(current, wanted, own.site)
         absent = restart_policy.uninstalled_among(self._whole[1].by_server) - {own.name}
-        return replica_sets.without_servers(
-            self.documents.restrict_to(self._whole[1], self.application), absent
-        )
+        return replica_sets.without_servers(self.documents.restrict_to(self._whole[1], self.application), absent)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.RevisionPointer
@@ -620,9 +592,7 @@ class RevisionTracker:
         if target is None or unconfirmed is None or not self.revert_timer.expired:
             return ""
         earlier = (one.waiting.revision for one in target.content.returns)
-        if (runs := self.content.runs) is None or (
-            runs != unconfirmed.previous and runs.revision not in earlier
-        ):
+        if (runs := self.content.runs) is None or (runs != unconfirmed.previous and runs.revision not in earlier):
             return ""
         when = "before a restart" if self.revert_timer.restarted else f"within {unconfirmed.seconds:g} s"
         return f"{target.content.version} was not confirmed {when}"
@@ -631,7 +601,6 @@ class RevisionTracker:
 def _may_delay_switch(target: objects.Target) -> bool:
     """Return whether a server may keep its revision for a time after it has accepted this target."""
     is_staged = any(
-        one.early or one.restart_policy or one.joint_hold.is_held_by_halted_rollout
-        for one in target.applications
+        one.early or one.restart_policy or one.joint_hold.is_held_by_halted_rollout for one in target.applications
     )
     return is_staged or target.restart_policy is not None or target.unconfirmed is not None

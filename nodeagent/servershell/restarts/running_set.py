@@ -1,7 +1,8 @@
 """Chooses a revision for each application of this server. The module is pure.
 
-Each application behaves like a server of its own, with its own `RevisionTracker`. Without applications, `default` governs all
-roles. `default` also governs everything that is not a role, such as the parents and the release of Tiercast.
+Each application behaves like a server of its own, with its own `RevisionTracker`. Without applications, `default`
+governs all roles. `default` also governs everything that is not a role, such as the parents and the release of
+Tiercast.
 
 - A new application starts from the revision of the application that has run its roles so far.
 - An application that the target no longer lists follows the instructions for `default`, until `default` can take over
@@ -24,9 +25,7 @@ from nodeagent.servershell.restarts import calls, conflicts, running, site_docum
 class RevisionTrackers:
     """Tracks which revision each application runs."""
 
-    def __init__(
-        self, server: names.ServerId, accepted: object_verifier.Verifier, floor: names.Version
-    ) -> None:
+    def __init__(self, server: names.ServerId, accepted: object_verifier.Verifier, floor: names.Version) -> None:
         self._verifier = accepted
         self.default = running.RevisionTracker(server, accepted, floor)
         self.documents = self.default.documents
@@ -83,11 +82,9 @@ class RevisionTrackers:
         """Return the worker processes that each application wants on this server."""
         return {name: self.documents.nodes(digest, own, name) for name, digest in self.digests.items()}
 
-    # --- restarts of the agent -----------------------------------------------------------------------------------------
+    # --- restarts of the agent ----------------------------------------------------------------------------------------
 
-    def restore(
-        self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]
-    ) -> None:
+    def restore(self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]) -> None:
         """Restore the revision of each application; see `RevisionTracker.restore`."""
         target = self._verifier.content.target
         if target is None or kept.under < target.content.serial:
@@ -96,9 +93,7 @@ class RevisionTrackers:
         self.default.restore(kept, stored_body)
         self.default.revert_timer.restore(kept.undone)
         for part in kept.applications:
-            record = effective.KeptRevision(
-                kept.under, part.signed, part.runs, part.roles_from, part.is_guess
-            )
+            record = effective.KeptRevision(kept.under, part.signed, part.runs, part.roles_from, part.is_guess)
             for name in part.names:
                 self.by_name[name] = self.default.tracker_for_application(name)
                 self.by_name[name].restore(record, stored_body)
@@ -112,7 +107,7 @@ class RevisionTrackers:
         """Return one record for all applications; see `RevisionTracker.record_to_save`."""
         return self.default.record_to_save([one for one in self.by_name.values() if one is not self.default])
 
-    # --- choosing ------------------------------------------------------------------------------------------------------
+    # --- choosing -----------------------------------------------------------------------------------------------------
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
         """Decide which revision each application runs; see `RevisionTracker.choose`."""
@@ -142,9 +137,7 @@ class RevisionTrackers:
         }
         reasons = self._conflicts(due, own)
         if renewing := [
-            name
-            for name in due
-            if name not in reasons and self.tracker_for(name).deferral.renew_expired_permit(now)
+            name for name in due if name not in reasons and self.tracker_for(name).deferral.renew_expired_permit(now)
         ]:
             due = {name: wanted for name, wanted in due.items() if name not in renewing}
             reasons = self._conflicts(due, own)
@@ -158,8 +151,7 @@ class RevisionTrackers:
         earlier = () if target is None else effective.earlier_revisions(target.content)
         switched = [one for one, ran in before.items() if one.content.version != ran]
         return bool(switched) and (
-            any(one.content.runs in earlier for one in switched)
-            or self._following_applications(own) != followers
+            any(one.content.runs in earlier for one in switched) or self._following_applications(own) != followers
         )
 
     def _following_applications(self, own: objects.Admission | None) -> set[str]:
@@ -201,9 +193,7 @@ class RevisionTrackers:
             return {}  # one revision has no conflicts
         current = self.nodes(own)
         wanted = {name: self.documents.nodes(due[name].digest, own, name) for name in due}
-        changing = {
-            name: conflicts.held_resources(nodes) for name, nodes in wanted.items() if nodes != current[name]
-        }
+        changing = {name: conflicts.held_resources(nodes) for name, nodes in wanted.items() if nodes != current[name]}
         if not changing:
             return {}
         return conflicts.blocked_applications(

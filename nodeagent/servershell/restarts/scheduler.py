@@ -72,9 +72,7 @@ class RestartScheduler:
         failed = {ack.role for ack in roles if not ack.serves and ack.outcome is not messages.Outcome.OK}
         unready = {ack.role for ack in reported if not ack.serves and ack.level is not messages.Level.READY}
         active = {ack.role for ack in reported if ack.program and not ack.program.is_standby}
-        self._deferral.check_conditions(
-            wall, now, failed, is_doubtful=is_doubtful, unready=unready, active=active
-        )
+        self._deferral.check_conditions(wall, now, failed, is_doubtful=is_doubtful, unready=unready, active=active)
         return self._advance(now)
 
     def on_stock_changed(self, event: events.StoredItemsChanged) -> list[Output]:
@@ -126,10 +124,7 @@ class RestartScheduler:
         """Handle the progress of the servers that share a rotated secret or a call."""
         calls = self._deferral.reported_calls
         self._deferral.on_partner_reports(event.reports, now)
-        if (
-            self._running.earlier.record_partner_reports(event.reports)
-            or calls != self._deferral.reported_calls
-        ):
+        if self._running.earlier.record_partner_reports(event.reports) or calls != self._deferral.reported_calls:
             return [ChooseRevisionAgain()]
         return self._advance(now)
 

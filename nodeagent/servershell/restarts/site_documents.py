@@ -55,9 +55,7 @@ class Documents:
             return None
         if digest not in self._sites:
             self._sites[digest] = (
-                site_reader.read(body, own.name, own.site)
-                if own
-                else site_reader.read(body, site_reader.NO_SERVER)
+                site_reader.read(body, own.name, own.site) if own else site_reader.read(body, site_reader.NO_SERVER)
             )
         return self._sites[digest]
 
@@ -79,9 +77,7 @@ class Documents:
         owner = self._application_lookup_for(expanded)
         return applications.restrict_roles(expanded, lambda placed: owner(placed) == application)
 
-    def nodes(
-        self, digest: names.Digest, own: objects.Admission | None, application: str
-    ) -> list[topology.Node]:
+    def nodes(self, digest: names.Digest, own: objects.Admission | None, application: str) -> list[topology.Node]:
         """Return the worker processes that one application has on this server in a document."""
         return self._nodes_of(digest, own).get(application, [])
 
@@ -94,9 +90,7 @@ class Documents:
         nodes = (node for group in self._nodes_of(digest, own).values() for node in group)
         return next((node for node in nodes if node.name == name), None)
 
-    def _nodes_of(
-        self, digest: names.Digest, own: objects.Admission | None
-    ) -> dict[str, list[topology.Node]]:
+    def _nodes_of(self, digest: names.Digest, own: objects.Admission | None) -> dict[str, list[topology.Node]]:
         if (site := self.site_excerpt(digest, own)) is None:
             return {}
         if digest not in self._nodes:
@@ -119,9 +113,7 @@ class Documents:
 
     # --- owners ------------------------------------------------------------------------------------------------------
 
-    def former_application(
-        self, application: str, active: names.Digest, own: objects.Admission | None
-    ) -> str:
+    def former_application(self, application: str, active: names.Digest, own: objects.Admission | None) -> str:
         """Return the application that has so far run the roles which the active document gives to `application`."""
         site = self.site_excerpt(active, own)
         owners = (
@@ -202,17 +194,11 @@ class Documents:
             self._composed = dict(running), self._compose(base, running, own)
         return self._composed[1]
 
-    def _compose(
-        self, base: expansion.Expanded, running: Digests, own: objects.Admission
-    ) -> expansion.Expanded:
-        sites = [
-            site for digest in dict.fromkeys(running.values()) if (site := self.site_excerpt(digest, own))
-        ]
+    def _compose(self, base: expansion.Expanded, running: Digests, own: objects.Admission) -> expansion.Expanded:
+        sites = [site for digest in dict.fromkeys(running.values()) if (site := self.site_excerpt(digest, own))]
         document = _merge_documents(base.document, (site.document for site in sites))
         roles = {name: placed for site in (*sites, base) for name, placed in site.roles.items()}
-        by_server: dict[names.ServerName, tuple[_Role, ...]] = dict.fromkeys(
-            topology.site_by_server(document), ()
-        )
+        by_server: dict[names.ServerName, tuple[_Role, ...]] = dict.fromkeys(topology.site_by_server(document), ())
         for application, digest in running.items():
             part = self.application_excerpt(digest, own, application)
             for server, hosted in () if part is None else part.by_server.items():
@@ -223,9 +209,7 @@ class Documents:
             roles[placed.name] = placed
             if placed.running:
                 by_type[placed.type] = (*by_type.get(placed.type, ()), placed)
-        return expansion.Expanded(
-            document, roles, by_server, by_type, tuple(one for one in governed if one.second)
-        )
+        return expansion.Expanded(document, roles, by_server, by_type, tuple(one for one in governed if one.second))
 
 
 def _merge_documents(base: model.Document, others: Iterable[model.Document]) -> model.Document:

@@ -31,9 +31,7 @@ from nodeagent.servershell.services import own_services, service_stream, site_se
 HEARTBEAT_S = 1.0  # what remains of `site_services.VALID_S` is enough for an agent to restart
 RETRY_S = 0.5
 REJECTED_RETRY_S = 5.0  # for an agent that has completed the TLS handshake but sent no report
-RECONNECT_S = (
-    limits.HEARTBEAT_S
-)  # how long the first report of a restarted agent waits for its worker processes
+RECONNECT_S = limits.HEARTBEAT_S  # how long the first report of a restarted agent waits for its worker processes
 
 
 class _Watch:
@@ -90,19 +88,15 @@ class ServiceDirectory:
 
     def own_services(self) -> service_messages.ServiceList:
         own, expanded = self._machine.admission, self._machine.expanded
-        planned = (
-            () if own is None or expanded is None else planned_services.list_for_server(expanded, own.name)
-        )
-        return service_messages.build_list(
-            own_services.with_current_states(planned, self._machine.nodes.values())
-        )
+        planned = () if own is None or expanded is None else planned_services.list_for_server(expanded, own.name)
+        return service_messages.build_list(own_services.with_current_states(planned, self._machine.nodes.values()))
 
     def _have_all_workers_reported(self) -> bool:
         return not any(map(own_services.is_reconnecting, self._machine.nodes.values()))
 
     async def report_to_parent(self) -> service_messages.ServiceList:
-        """Return this server's services. Those without a fixed address get the address from which the server has reached
-        its parent.
+        """Return this server's services. Those without a fixed address get the address from which the server has
+        reached its parent.
         """
         with self._observing():
             await self._wait_until(self._have_all_workers_reported, RECONNECT_S)
@@ -215,8 +209,8 @@ class ServiceDirectory:
                 await anyio.sleep(pause_s)
 
     async def _poll_reports(self, site: site_services.SiteServices, server: names.ServerName) -> float:
-        """Request the reports of a server without an address through the relay, until a request fails. Return how long to
-        wait before the next attempt.
+        """Request the reports of a server without an address through the relay, until a request fails. Return how long
+        to wait before the next attempt.
         """
         while not site.addresses(server):
             async with self._polls:
@@ -233,9 +227,7 @@ class ServiceDirectory:
             await anyio.sleep(HEARTBEAT_S)
         return 0.0
 
-    async def _receive_reports(
-        self, site: site_services.SiteServices, server: names.ServerName, address: str
-    ) -> float:
+    async def _receive_reports(self, site: site_services.SiteServices, server: names.ServerName, address: str) -> float:
         """Follow a server's reports until the connection fails. Return how long to wait before the next attempt."""
         pause_s, admission = RETRY_S, self._machine.content.admissions.get(self._machine.me.server_id)
         request: peer_replicas.WatchRequest = {"services": b"" if admission is None else admission.raw}

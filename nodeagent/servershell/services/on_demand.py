@@ -1,4 +1,6 @@
-"""Loads the `directory` of services on first use, so that a server on which nobody lists services does not pay for it."""
+"""Loads the `directory` of services on first use, so that a server on which nobody lists services does not
+pay for it.
+"""
 
 from collections.abc import AsyncGenerator, Callable
 from typing import TYPE_CHECKING

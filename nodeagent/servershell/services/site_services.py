@@ -32,9 +32,7 @@ class Peer(msgspec.Struct, frozen=True):
     planned: _Services
 
 
-def find_peers(
-    revisions: Iterable[expansion.Expanded], own: names.ServerName
-) -> dict[names.ServerName, Peer]:
+def find_peers(revisions: Iterable[expansion.Expanded], own: names.ServerName) -> dict[names.ServerName, Peer]:
     """Return the other servers of this server's site. The first revision that places a server supplies its services."""
     peers: dict[names.ServerName, Peer] = {}
     site: names.SiteName | None = None
@@ -49,9 +47,7 @@ def find_peers(
             peer = peers.get(server) or Peer(site, (), planned_services.list_for_server(expanded, server))
             address = expansion.control_address(document.servers[server])
             is_new = address not in {"", model.AUTO, *peer.addresses}
-            peers[server] = (
-                msgspec.structs.replace(peer, addresses=(*peer.addresses, address)) if is_new else peer
-            )
+            peers[server] = msgspec.structs.replace(peer, addresses=(*peer.addresses, address)) if is_new else peer
     return peers
 
 
@@ -95,8 +91,7 @@ class SiteServices:
         """Record a server's current services. A server can speak only for itself."""
         if (contact := self._contacts.get(server)) is not None:
             contact.reported = tuple(
-                msgspec.structs.replace(service, server=server, site=contact.peer.site)
-                for service in services
+                msgspec.structs.replace(service, server=server, site=contact.peer.site) for service in services
             )
             contact.valid_until, contact.is_awaited = now + VALID_S, False
 

@@ -42,8 +42,8 @@ class WorkerSummary(msgspec.Struct, frozen=True):
 
     name: names.NodeName
     roles: tuple[names.RoleName, ...]
-    """The identities of the worker process's roles in the accepted document. The tuple is empty if the process is no longer
-    wanted.
+    """The identities of the worker process's roles in the accepted document. The tuple is empty if the process is no
+    longer wanted.
     """
     stopped: bool
 
@@ -125,8 +125,7 @@ def record_active(
     set, all other sets have been dissolved. Return False if the file cannot be written.
     """
     entries = {
-        one.set: active_state.ActiveEntry(one.server, one.role, one.fence, one.address, one.roles)
-        for one in active
+        one.set: active_state.ActiveEntry(one.server, one.role, one.fence, one.address, one.roles) for one in active
     }
     try:
         active_state.merge_active_instances(layout.root, entries, complete=complete)
@@ -136,9 +135,7 @@ def record_active(
     return True
 
 
-def write_grant(
-    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], order: voting.Order
-) -> bool:
+def write_grant(layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], order: voting.Order) -> bool:
     """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
     fails, in which case the instance may still follow an older grant.
     """
@@ -152,9 +149,7 @@ def write_grant(
             old = active_state.read_grant(folder, order.role)
             if old is None:
                 folder.mkdir(mode=0o700, exist_ok=True)
-            if old != grant and not (
-                old is not None and renewals.try_renew_in_memory(folder, order.role, old, grant)
-            ):
+            if old != grant and not (old is not None and renewals.try_renew_in_memory(folder, order.role, old, grant)):
                 # A renewal need not survive a power cut, which ends every finite lease.
                 renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence
                 active_state.write_grant(folder, order.role, grant, durable=not renews)
@@ -185,13 +180,9 @@ def withdraw_grant(
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
-def has_grant(
-    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName
-) -> bool:
+def has_grant(layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName) -> bool:
     """Return whether a role has received a failover mode that has not been withdrawn."""
-    return any(
-        (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
-    )
+    return any((one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role))
 
 
 def instance_state(
@@ -230,16 +221,12 @@ def instance_state(
             report = replace(report, stop_problem=stop.problem, position=stop.position, planned=True)
         elif safe_files.exists(folder / active_state.RUNNING, folder):
             report = replace(report, stop_problem=active_state.INTERRUPTED)
-    report = replace(
-        report, was_active=safe_files.exists(active_state.cached_path(folder, active_state.FENCE), folder)
-    )
+    report = replace(report, was_active=safe_files.exists(active_state.cached_path(folder, active_state.FENCE), folder))
     if due is None:
         return report
     data = instance_data.InstanceData(folder, kept.directory, kept.data_directory)
     has_run = (
-        report.was_active
-        or data.has_state_files()
-        or exits.history_path(str(layout.logs / f"{role}.log")).exists()
+        report.was_active or data.has_state_files() or exits.history_path(str(layout.logs / f"{role}.log")).exists()
     )
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
     # A stateful program has data even if that data is in a place that the document does not name.
@@ -278,9 +265,7 @@ def _write_due_marker(
         if marker is not None or instance_report.marker.id:
             data.mark(marker or instance_report.marker, expects_files=kept.expects_files)
     except OSError as error:
-        return replace(
-            instance_report, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}"
-        )
+        return replace(instance_report, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
     return instance_report if marker is None else replace(instance_report, marker=marker)
 
 

@@ -111,9 +111,7 @@ class Failover:
                     for participant in self.votes.participants.values()
                     if participant.record.settings.members
                 ]
-                is_urgent = self.votes.is_leaving or any(
-                    participant.is_decision_in_progress for participant in live
-                )
+                is_urgent = self.votes.is_leaving or any(participant.is_decision_in_progress for participant in live)
                 pause_s = CHANGING_S if is_urgent else ticks.delay_s(EVERY_S)
                 await (ticks.wait(self._wake, pause_s) if live or self._followed else self._wake.wait())
 
@@ -122,9 +120,7 @@ class Failover:
         self.votes.is_leaving = True
         self.notify()
         with anyio.move_on_after(LEAVE_S):
-            while not all(
-                site.may_exit(one, active_state.now_s()) for one in self.votes.participants.values()
-            ):
+            while not all(site.may_exit(one, active_state.now_s()) for one in self.votes.participants.values()):
                 await self._advanced.wait()
 
     def _apply_compatibility_mode(self) -> None:
@@ -146,9 +142,7 @@ class Failover:
             own_site = msgspec.structs.replace(known, revoked=machine.verifier.keyring.revoked)
             number = machine.running.content.version.revision
             owners, revisions = machine.revisions.documents.owners, machine.revisions
-            numbers = {
-                role: revisions.tracker_for(name).content.version.revision for role, name in owners.items()
-            }
+            numbers = {role: revisions.tracker_for(name).content.version.revision for role, name in owners.items()}
             self.votes.revision = votes.Revision(
                 own.name, number, expanded, own_site if machine.is_placed else site.Site(), numbers
             )
@@ -166,9 +160,7 @@ class Failover:
     def _groups(self) -> tuple[group_states.Group, ...]:
         current, now = self._names, active_state.now_s()
         return tuple(
-            protection.describe(
-                current.record(one.record), current.view(one.view(now)), self.votes.own_site.name
-            )
+            protection.describe(current.record(one.record), current.view(one.view(now)), self.votes.own_site.name)
             for _name, one in sorted(self.votes.participants.items())
             if one.local_instances()
         )
@@ -198,9 +190,7 @@ class Failover:
         self._known.clear()
         self._followed_for = None
         self.notify()
-        return msgspec.structs.replace(
-            answer, follows=await self._record_active(decisions.followed, complete=True)
-        )
+        return msgspec.structs.replace(answer, follows=await self._record_active(decisions.followed, complete=True))
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
         """Process the failover reports that an authenticated server has sent, and return this server's reports.
@@ -226,9 +216,7 @@ class Failover:
 
     def _check(self, server: names.ServerId) -> None:
         if server in self._machine.verifier.keyring.revoked:
-            raise errors.IdentityError(
-                "cannot exchange failover reports with a server whose identity has been revoked"
-            )
+            raise errors.IdentityError("cannot exchange failover reports with a server whose identity has been revoked")
 
     def _check_not_duplicate_machine(self, server: names.ServerId, claim: messages.Claim | None) -> None:
         """Raise `IdentityError` for a copy of a server whose original is sending reports. A copy must not even read
@@ -304,9 +292,7 @@ class Failover:
         roles = self._own_roles()
         if not any(placed.references for placed in roles) and not self._known:
             return
-        subjects = {
-            name for placed in roles for name in active_references.referenced_identities(expanded, placed)
-        }
+        subjects = {name for placed in roles for name in active_references.referenced_identities(expanded, placed)}
         on_site = expanded.document.structure.get(roles[0].site, {}) if roles and roles[0].site else {}
         servers = {
             name: [one.server for one in standby_group.instances]
@@ -317,18 +303,13 @@ class Failover:
         for name, holder in active_state.read_followed(self._layout.root).items():
             if isinstance(holder, active_references.ActiveInstance) and holder.server in on_site:
                 members = (
-                    one.server
-                    for each in on_site
-                    for one in expanded.by_server[each]
-                    if one.identity in holder.roles
+                    one.server for each in on_site for one in expanded.by_server[each] if one.identity in holder.roles
                 )
                 servers.setdefault(name, [holder.server, *filter(None, members)])
         for name, polled in servers.items():
             for server in dict.fromkeys(polled):
                 address = expansion.control_address(expanded.document.servers[server])
-                self._followed.setdefault(records.Contact(server, names.ServerId(""), address), []).append(
-                    name
-                )
+                self._followed.setdefault(records.Contact(server, names.ServerId(""), address), []).append(name)
 
     async def _keep_connected(self, contact: records.Contact) -> None:
         assert self._env.own is not None
@@ -343,9 +324,7 @@ class Failover:
                     connection.abort()
             except voter_links.PROBLEMS as problem:
                 if not is_reported:
-                    _LOG.info(
-                        "another voter is unreachable", peer=contact.server, reason=redaction.reason(problem)
-                    )
+                    _LOG.info("another voter is unreachable", peer=contact.server, reason=redaction.reason(problem))
                 is_reported = True
                 is_copy = self._machine.subscriber.turned_away == seniority.REJECTED
                 await anyio.sleep(EVERY_S if has_responded and not is_copy else FOLLOW_RETRY_S)
@@ -375,7 +354,9 @@ class Failover:
             await advanced.wait()
 
     def _is_polled_by(self, contact: records.Contact, sets: Sequence[str]) -> bool:
-        """Return whether the lease holder's own requests, which carry reports both ways, make a request to it redundant."""
+        """Return whether the lease holder's own requests, which carry reports both ways, make a request to it
+        redundant.
+        """
         known = self.votes.participants
         holders = (known[name].record.holder if name in known else None for name in sets)
         is_holder = all(holder is not None and holder.server == contact.server for holder in holders)
@@ -388,9 +369,7 @@ class Failover:
             if active is not None and has_changed and await self._record_active((active,), complete=False):
                 self._known[record.name] = active
 
-    async def _record_active(
-        self, active: tuple[activity.ActiveInstanceNotice, ...], *, complete: bool
-    ) -> bool:
+    async def _record_active(self, active: tuple[activity.ActiveInstanceNotice, ...], *, complete: bool) -> bool:
         async with self._following:
             return await anyio.to_thread.run_sync(
                 lambda: active_roles.record_active(self._layout, active, complete=complete)

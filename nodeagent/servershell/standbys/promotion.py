@@ -71,9 +71,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     return Response(warning=explanations.loss_warning(record, instance, view), fence=record.fence)
 
 
-def _rejection_reason(
-    participant: voting.Participant, instance: standby.Instance, view: succession.View
-) -> str:
+def _rejection_reason(participant: voting.Participant, instance: standby.Instance, view: succession.View) -> str:
     for other, seen in view.seen.items():
         if other != instance and seen.told.mode == activity.ACTIVE:
             return f"{other} is active and reachable from {participant.me}"

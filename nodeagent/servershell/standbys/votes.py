@@ -99,9 +99,7 @@ class Votes:
             self._stored = StoredVotes(server_id=server_id)
         self._server, self._suspended = self._stored.server, set(self._stored.suspended)
         me, now = names.ServerName(self._server), active_state.now_s()
-        self.participants = {
-            vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes
-        }
+        self.participants = {vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes}
         was_downgraded = 0 < self._stored.run < run - 1
         self._outdated = set(self.participants if was_downgraded else self._stored.outdated)
         self._roles: set[names.RoleName] = set()
@@ -185,10 +183,7 @@ class Votes:
             participant = self.participants.get(report.vote.record.name)
             if participant is None or contact.server_id == self._stored.server_id:
                 continue
-            if any(
-                one.server == contact.server
-                for one in site.unidentified_contacts(participant, self.own_site, now)
-            ):
+            if any(one.server == contact.server for one in site.unidentified_contacts(participant, self.own_site, now)):
                 before = participant.vote
                 participant.identities = {**participant.identities, contact.server: contact.server_id}
                 participant.receive(contact.server, report, now)
@@ -236,9 +231,7 @@ class Votes:
             own = next((one for one in participant.local_instances() if one.role == decision.role), None)
             if own is not None and record.is_voted_by_site_servers and name not in self._outdated:
                 if decision.mode == activity.ACTIVE and own == record.holder:
-                    self.intents[name] = succession.Intent(
-                        replace(record.settings, voters=(records.COORDINATOR,))
-                    )
+                    self.intents[name] = succession.Intent(replace(record.settings, voters=(records.COORDINATOR,)))
                 return replace(decision, mode="")
             if own is not None:
                 self._suspended.add(name)
@@ -274,9 +267,7 @@ class Votes:
             def write() -> dict[str, tuple[activity.InstanceReport, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
                 blocked = (
-                    self._unwritable
-                    if self._unwritable and not active_roles.can_write_grants(self._layout)
-                    else ()
+                    self._unwritable if self._unwritable and not active_roles.can_write_grants(self._layout) else ()
                 )
                 return {
                     name: tuple(
@@ -301,9 +292,7 @@ class Votes:
         if self.revision is None:
             return
         me, standby_groups = self.revision.server, self.own_site.contests
-        self.join_sets(
-            name for name, one in standby_groups.items() if any(me == each.server for each in one.instances)
-        )
+        self.join_sets(name for name, one in standby_groups.items() if any(me == each.server for each in one.instances))
         for name, participant in list(self.participants.items()):
             record, last_report = (
                 participant.record,
@@ -362,9 +351,7 @@ class Votes:
     def _content(self) -> StoredVotes:
         votes = tuple(participant.vote for participant in self.participants.values())
         suspended, outdated = frozenset(self._suspended), frozenset(self._outdated)
-        return StoredVotes(
-            self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated
-        )
+        return StoredVotes(self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated)
 
     async def _store(self) -> bool:
         content = self._content()
@@ -372,9 +359,7 @@ class Votes:
             return True
         data = msgspec.msgpack.encode(content)
         try:
-            await anyio.to_thread.run_sync(
-                lambda: atomic_file.replace(self._layout.root, FILE, data, durable=True)
-            )
+            await anyio.to_thread.run_sync(lambda: atomic_file.replace(self._layout.root, FILE, data, durable=True))
         except OSError as error:
             _LOG.warning("cannot store the votes about standbys", reason=redaction.reason(error))
             return False

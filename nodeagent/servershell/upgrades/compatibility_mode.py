@@ -35,9 +35,7 @@ class CompatibilityMode:
             self.enabled,
         )
         try:
-            mode = compatibility.decide_and_record_mode(
-                self._layout, explicit=self._explicit, published=published
-            )
+            mode = compatibility.decide_and_record_mode(self._layout, explicit=self._explicit, published=published)
         except OSError as problem:
             _LOG.error("could not record the compatibility mode", reason=redaction.reason(problem))
             self.enabled = compatibility.is_server_in_mode_0_1(self._layout.root)
@@ -47,15 +45,11 @@ class CompatibilityMode:
             return ()
         _LOG.info("compatibility mode", enabled=self.enabled)
         return (
-            ()
-            if first
-            else tuple(node.name for node in nodes if compatibility.roles_restarted_by_switch(node.roles))
+            () if first else tuple(node.name for node in nodes if compatibility.roles_restarted_by_switch(node.roles))
         )
 
     def roles_sharing_folder(self, node: topology.Node) -> list[str]:
         """Return the roles of a worker process that use the process's folder as their working directory, as under
         release 0.1.0. The list is empty unless the compatibility mode is on.
         """
-        return (
-            [role.name for role in compatibility.roles_sharing_directory(node.roles)] if self.enabled else []
-        )
+        return [role.name for role in compatibility.roles_sharing_directory(node.roles)] if self.enabled else []

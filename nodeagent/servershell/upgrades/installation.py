@@ -55,9 +55,7 @@ def is_started_by_launcher() -> bool:
 def find() -> Installation | None:
     """Return the installation, or None if this process was not started by the launcher of a release."""
     folder = release.running_folder()
-    return (
-        SideBySideInstallation(folder.parents[2]) if folder is not None and is_started_by_launcher() else None
-    )
+    return SideBySideInstallation(folder.parents[2]) if folder is not None and is_started_by_launcher() else None
 
 
 class SideBySideInstallation:
@@ -134,9 +132,7 @@ def _machine_python(prefix: pathlib.Path) -> tuple[str, str]:
     """
     if not pathlib.Path(sys.prefix, "python").exists():
         return sys.executable, install.this_platform()
-    used = [
-        str(one / "bin" / "python") for one in prefix.glob("versions/[0-9]*") if not (one / "python").exists()
-    ]
+    used = [str(one / "bin" / "python") for one in prefix.glob("versions/[0-9]*") if not (one / "python").exists()]
     for python in (*used, "python3"):
         with contextlib.suppress(OSError, subprocess.SubprocessError):
             command = [python, "-ISc", "import sys; print(*sys.version_info[:2], sep='.')"]

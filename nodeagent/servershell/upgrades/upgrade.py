@@ -99,9 +99,7 @@ def adjust_ack(
     # If an ack lists one role, the roles that it does not list count as ready.
     listed = verdict.roles or (tuple(roles)[:1] if verdict.level is messages.Level.READY else ())
     level, detail = min(verdict.level, messages.Level.APPLIED), detail[: limits.DETAIL_CHARACTERS]
-    return msgspec.structs.replace(
-        verdict, level=level, outcome=outcome, code=code, detail=detail, roles=listed
-    )
+    return msgspec.structs.replace(verdict, level=level, outcome=outcome, code=code, detail=detail, roles=listed)
 
 
 def stagger_s(expanded: expansion.Expanded, server: names.ServerName) -> float:
@@ -127,16 +125,12 @@ def begin_probation(
 ) -> State:
     """Return the state with which the launcher tries a version."""
     ready = tuple(
-        sorted(
-            name for name, one in nodes.items() if node_refresh.has_only_builtin_roles(one) and _is_ready(one)
-        )
+        sorted(name for name, one in nodes.items() if node_refresh.has_only_builtin_roles(one) and _is_ready(one))
     )
     return State(version, state.current, ProbationBaseline(reach, ready))
 
 
-def should_restart_own_workers(
-    trial: ProbationBaseline | None, nodes: Mapping[names.NodeName, node.Node]
-) -> bool:
+def should_restart_own_workers(trial: ProbationBaseline | None, nodes: Mapping[names.NodeName, node.Node]) -> bool:
     """Return whether Tiercast's own worker processes should be restarted now. During probation, a worker process that
     does not work with the new version protects the remaining ones.
     """
@@ -149,9 +143,7 @@ def should_restart_own_workers(
 def describe_unready(trial: ProbationBaseline, nodes: Mapping[names.NodeName, node.Node]) -> str:
     """Describe a worker process that was ready before the probation and is not ready with the new version."""
     waiting = [
-        nodes[name]
-        for name in trial.ready
-        if name in nodes and node_refresh.has_only_builtin_roles(nodes[name])
+        nodes[name] for name in trial.ready if name in nodes and node_refresh.has_only_builtin_roles(nodes[name])
     ]
     for worker in sorted(waiting, key=node_refresh.is_outdated):
         if node_refresh.is_outdated(worker) or not _is_ready(worker):
@@ -161,18 +153,14 @@ def describe_unready(trial: ProbationBaseline, nodes: Mapping[names.NodeName, no
     return ""
 
 
-def evaluate_probation(
-    state: State, workers: str, reach: Reachability, elapsed_s: float
-) -> tuple[State, str]:
+def evaluate_probation(state: State, workers: str, reach: Reachability, elapsed_s: float) -> tuple[State, str]:
     """Return the next state of a probation, and what the probation still waits for. `workers` is the result of
     `describe_unready`.
     """
     assert state.trial is not None
     needs = Reachability.NOTHING if workers or reach >= state.trial.needs else state.trial.needs
     lacking = workers or (
-        f"no contact with {'its parent' if needs is Reachability.PARENT else 'the coordinator'}"
-        if needs
-        else ""
+        f"no contact with {'its parent' if needs is Reachability.PARENT else 'the coordinator'}" if needs else ""
     )
     if not lacking and elapsed_s >= PROOF_S:
         return State(state.current, state.previous), ""

@@ -42,9 +42,7 @@ class CopyTurns:
         """The revision of each worker process that waits for its turn."""
         return {name: given.content for name, given in self._given.items() if given.keep is not None}
 
-    def advance(
-        self, nodes: Mapping[names.NodeName, node.Node], contents: Mapping[str, mirror.Content]
-    ) -> None:
+    def advance(self, nodes: Mapping[names.NodeName, node.Node], contents: Mapping[str, mirror.Content]) -> None:
         """Give each copy whose turn has come the revision of its application. `contents` holds the revisions of the
         applications that may proceed.
         """
@@ -82,7 +80,9 @@ class CopyTurns:
             self._given[item.name] = _Given(content, item.planned, frozenset(item.claims))
 
     def _is_serving(self, item: node.Node) -> bool:
-        """Return whether a copy has dealt with the revision that it was given, and is up with it or with its fallback."""
+        """Return whether a copy has dealt with the revision that it was given, and is up with it or with
+        its fallback.
+        """
         given, ack = self._given.get(item.name), item.ack
         if given is None or ack is None or ack.version != given.content.version:
             return False

@@ -99,25 +99,17 @@ class Node:
 
     @property
     def can_exit_between_runs(self) -> bool:
-        return (
-            self.runs_only_jobs
-            and self.process.state is machine.State.RUNNING
-            and self.speaks >= dormancy.SINCE
-        )
+        return self.runs_only_jobs and self.process.state is machine.State.RUNNING and self.speaks >= dormancy.SINCE
 
     @property
     def deadline(self) -> float | None:
-        """The next time at which `check_responsive` must be called, or None if no timer is running. The call is due when the
-        worker process has not responded in time, or when a supervision timer expires.
+        """The next time at which `check_responsive` must be called, or None if no timer is running. The call is due
+        when the worker process has not responded in time, or when a supervision timer expires.
         """
         if self._unheard_since is None:
             return self.process.deadline
         response_deadline = self._unheard_since + limits.READY_TIMEOUT_S
-        return (
-            response_deadline
-            if self.process.deadline is None
-            else min(self.process.deadline, response_deadline)
-        )
+        return response_deadline if self.process.deadline is None else min(self.process.deadline, response_deadline)
 
     def check_responsive(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
         """Check whether the worker process is responsive, and return the resulting inputs for the state machine

@@ -1,8 +1,8 @@
 """Manages the folder of a worker process, `nodes/<node>/`, and migrates the program data that release 0.1.0 kept
 there.
 
-When a worker process is removed, Tiercast's own files in its folder are deleted, and all other files are kept. The notes
-of `data_watch` stay too, until the next worker process of their program adopts them.
+When a worker process is removed, Tiercast's own files in its folder are deleted, and all other files are kept. The
+notes of `data_watch` stay too, until the next worker process of their program adopts them.
 
 Release 0.1.0 ran programs in this folder, so their files are moved to `state/<role>/`. The exception is the
 compatibility mode, in which programs that share a worker process still run in this folder. A program runs in the
@@ -88,9 +88,7 @@ def prepare(
         try:
             shared_data.move_out_of_removed(state, on_server)
         except OSError as problem:
-            _LOG.error(
-                "leaving shared data in the folder of a removed role", reason=redaction.reason(problem)
-            )
+            _LOG.error("leaving shared data in the folder of a removed role", reason=redaction.reason(problem))
         for role in set(sharing).difference(_roles_working_in(directory)):
             _link_state(directory, state, role)
             (directory / FILES / role).mkdir(mode=0o700, parents=True)
@@ -106,9 +104,7 @@ def _roles_working_in(directory: pathlib.Path) -> list[str]:
     """Return the roles whose programs use a worker process's folder as their working directory. These roles have a
     subdirectory in `files/`. Entries whose names contain a dot are not roles.
     """
-    return sorted(
-        path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name
-    )
+    return sorted(path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name)
 
 
 def remove(directory: pathlib.Path) -> None:
@@ -148,11 +144,7 @@ def migrate_legacy_data(directory: pathlib.Path, state: pathlib.Path) -> None:
         roles = _roles_working_in(directory)
         if not roles:
             return
-        data = [
-            path
-            for path in directory.iterdir()
-            if path.name not in {*OWN, FILES} and not _is_state_link(path)
-        ]
+        data = [path for path in directory.iterdir() if path.name not in {*OWN, FILES} and not _is_state_link(path)]
         try:
             for role in roles:
                 with safe_files.open_folder(state / role / FILES, state / role, create=True):
@@ -170,9 +162,7 @@ def migrate_legacy_data(directory: pathlib.Path, state: pathlib.Path) -> None:
             )
             return
     if data:
-        _LOG.info(
-            "moved program data to its new location", source=str(directory), target=str(state / roles[0])
-        )
+        _LOG.info("moved program data to its new location", source=str(directory), target=str(state / roles[0]))
 
 
 def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
@@ -181,10 +171,7 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
     """
     destination, *others = places
     for link in others:
-        if (
-            os.path.lexists(link)
-            and shared_data.link_target(link) != destination.parent.resolve() / destination.name
-        ):
+        if os.path.lexists(link) and shared_data.link_target(link) != destination.parent.resolve() / destination.name:
             with safe_files.open_folder(link.parent, link.parent) as folder:
                 folder.rename(link.name, _free_name(folder, link.name))
         shared_data.replace_link(link, destination)
@@ -213,8 +200,8 @@ def create_downgrade_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
 
 
 def remove_program_links(nodes: pathlib.Path) -> None:
-    """Remove the links that `create_downgrade_links` of an earlier release has created for a program with its own user. The program
-    has chosen their names, so one of them could stand for a file of the worker process.
+    """Remove the links that `create_downgrade_links` of an earlier release has created for a program with its own user.
+    The program has chosen their names, so one of them could stand for a file of the worker process.
     """
     for path in nodes.glob("*@*/*"):
         with contextlib.suppress(OSError):
@@ -285,9 +272,7 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
         source.rmdir()
         present = {name: digest for name in listed if (digest := file_records.digest(target, name))}
         if former or present:
-            atomic_file.replace(
-                parent.descriptor, record, msgspec.json.encode(former | present), durable=False
-            )
+            atomic_file.replace(parent.descriptor, record, msgspec.json.encode(former | present), durable=False)
 
 
 def _files_written_by_tiercast(directory: pathlib.Path, role: str) -> Collection[str]:

@@ -51,14 +51,8 @@ class RollingRestart:
         """Begin a rolling restart of the worker processes that run another version than the server agent. Processes
         that run users' roles are included only if `everything` is set.
         """
-        result = [
-            item
-            for item in nodes.values()
-            if is_outdated(item) and (everything or has_only_builtin_roles(item))
-        ]
-        self._waiting = [
-            item.name for item in sorted(result, key=lambda item: (_runs_coordinator(item), item.name))
-        ]
+        result = [item for item in nodes.values() if is_outdated(item) and (everything or has_only_builtin_roles(item))]
+        self._waiting = [item.name for item in sorted(result, key=lambda item: (_runs_coordinator(item), item.name))]
 
     def add(self, node_names: Iterable[names.NodeName]) -> None:
         """Add worker processes to the rolling restart, regardless of the version that they run."""

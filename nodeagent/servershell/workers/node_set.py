@@ -82,9 +82,7 @@ class WorkerSet:
         """Whether the wanted worker processes are being kept running."""
         return self.began and not (self._stopping or self._resting)
 
-    def plan(
-        self, planned: Iterable[topology.Node], owners: Mapping[names.NodeName, str] | None = None
-    ) -> None:
+    def plan(self, planned: Iterable[topology.Node], owners: Mapping[names.NodeName, str] | None = None) -> None:
         """Set the worker processes that the accepted document wants on this server. `owners` has their applications."""
         by_name = {entry.name: entry for entry in planned}
         roles = (role for entry in by_name.values() for role in entry.roles)
@@ -116,9 +114,7 @@ class WorkerSet:
             case events.NodeAdopted(name, process):
                 item = self.nodes.setdefault(name, node.Node(name))
                 item.adopted = True
-                return self._translate_supervisor_outputs(
-                    name, item.process.handle(machine.Adopted(process), now)
-                )
+                return self._translate_supervisor_outputs(name, item.process.handle(machine.Adopted(process), now))
             case events.NodeStarted(name, process):
                 return self._handle_process_event(name, machine.Started(process), now)
             case events.NodeNotStarted(name, detail):
@@ -150,9 +146,7 @@ class WorkerSet:
     def applications_on_hold(self) -> frozenset[str]:
         """The applications whose processes must not receive their configuration yet; see `replacement`."""
         return frozenset(
-            item.application
-            for item in self.nodes.values()
-            if item.replacement.state is replacement.State.ASSESSING
+            item.application for item in self.nodes.values() if item.replacement.state is replacement.State.ASSESSING
         )
 
     def _advance_replacements(self) -> list[Output]:
@@ -241,9 +235,7 @@ class WorkerSet:
 
     def _handle_process_event(self, name: names.NodeName, event: machine.Input, now: float) -> list[Output]:
         item = self.nodes.get(name)
-        return (
-            [] if item is None else self._translate_supervisor_outputs(name, item.process.handle(event, now))
-        )
+        return [] if item is None else self._translate_supervisor_outputs(name, item.process.handle(event, now))
 
     def _translate_supervisor_outputs(
         self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]
@@ -294,9 +286,7 @@ class WorkerSet:
                     name, self.nodes[name].process.handle(machine.ParamsChanged(), now)
                 )
             item = self.nodes[name]
-            if name in wanted and (
-                item.outdated or item.cannot_read_new_document or (self.chooses and item.is_legacy)
-            ):
+            if name in wanted and (item.outdated or item.cannot_read_new_document or (self.chooses and item.is_legacy)):
                 outputs += self._replace(name, now)
         if not actions.settled:
             return ReconcileResult(tuple(outputs), settled=False, proceeding=proceeding)
@@ -313,8 +303,8 @@ class WorkerSet:
     def _actions_while_stopping(
         self, stopping: tuple[names.NodeName, ...], wanted: frozenset[names.NodeName]
     ) -> tuple[reconcile.Actions, frozenset[str]]:
-        """Return the actions for the wanted processes while others are stopping, and the applications that need not wait.
-        Nothing is known about an adopted process that was never wanted, so all applications wait for it.
+        """Return the actions for the wanted processes while others are stopping, and the applications that need not
+        wait. Nothing is known about an adopted process that was never wanted, so all applications wait for it.
         """
         by_application = {}
         for application in sorted({item.application for item in self.nodes.values()}):
@@ -323,12 +313,9 @@ class WorkerSet:
             awaited = [
                 item.name
                 for item in map(self.nodes.__getitem__, stopping)
-                if item.application == application
-                or not (item.last_planned and needed.isdisjoint(item.claims))
+                if item.application == application or not (item.last_planned and needed.isdisjoint(item.claims))
             ]
-            actions = reconcile.reconcile(
-                own, {name: self.nodes[name].process.state for name in (*own, *awaited)}
-            )
+            actions = reconcile.reconcile(own, {name: self.nodes[name].process.state for name in (*own, *awaited)})
             by_application[application] = self._actions_while_draining(actions, own) if awaited else actions
         proceeding = frozenset(name for name, actions in by_application.items() if actions.settled)
         start = tuple(name for actions in by_application.values() for name in actions.start)
@@ -350,9 +337,7 @@ class WorkerSet:
             return actions  # a running process would start the role as soon as it gets the configuration
         return reconcile.reconcile(wanted - blocked, {name: states[name] for name in wanted - blocked})
 
-    def _workers_allowed_to_stop(
-        self, unwanted: tuple[names.NodeName, ...], now: float
-    ) -> list[names.NodeName]:
+    def _workers_allowed_to_stop(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
         """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
         depends on it through `start_after`.
         """
@@ -369,9 +354,7 @@ class WorkerSet:
         free = stop_order.first_to_stop(
             {
                 name: [
-                    hosts.get(other, "")
-                    for role in hosted
-                    for other in stop_order.start_after(role.type, role.params)
+                    hosts.get(other, "") for role in hosted for other in stop_order.start_after(role.type, role.params)
                 ]
                 for name, hosted in roles.items()
             }

@@ -27,15 +27,11 @@ class Actions(msgspec.Struct, frozen=True):
     """
 
 
-def reconcile(
-    wanted: AbstractSet[names.NodeName], observed: Mapping[names.NodeName, machine.State]
-) -> Actions:
+def reconcile(wanted: AbstractSet[names.NodeName], observed: Mapping[names.NodeName, machine.State]) -> Actions:
     """Return the worker processes to stop and to start next, so that the `wanted` processes end up running.
     `observed` holds the current state of every known worker process.
     """
     unwanted = [name for name in sorted(observed) if name not in wanted]
     running = [name for name in unwanted if observed[name] is not machine.State.STOPPED]
-    missing = [
-        name for name in sorted(wanted) if observed.get(name, machine.State.STOPPED) is machine.State.STOPPED
-    ]
+    missing = [name for name in sorted(wanted) if observed.get(name, machine.State.STOPPED) is machine.State.STOPPED]
     return Actions(tuple(running), () if running else tuple(missing), not running)

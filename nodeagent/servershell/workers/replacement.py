@@ -2,8 +2,8 @@
 revision asks for that. The module is pure.
 
 The outdated process cannot hand a restart over to the agent, so the agent must know the effect of a change in advance.
-It keeps the change from the process until `checks.restart_check` has assessed it. A change that a program would apply in
-place or reject then reaches the process as usual.
+It keeps the change from the process until `checks.restart_check` has assessed it. A change that a program would apply
+in place or reject then reaches the process as usual.
 """
 
 import enum
@@ -46,9 +46,7 @@ class Replacement:
     def mark_due(self) -> None:
         self.state = State.DUE
 
-    def note_change(
-        self, earlier: topology.Node, planned: topology.Node, ack: messages.AckState | None
-    ) -> None:
+    def note_change(self, earlier: topology.Node, planned: topology.Node, ack: messages.AckState | None) -> None:
         """Note a change of the roles. Its effect cannot be assessed while a role runs with fallback parameters."""
         if self.state in {State.DUE, State.REQUESTED}:
             return
@@ -76,9 +74,7 @@ class Replacement:
         have_crashed = bool(ack.roles) and all(role.code == _RESTARTING for role in ack.roles)
         if have_crashed or (self.state is State.DOWNLOADING and _has_all_downloads(planned, stock)):
             self.mark_due()
-        elif self.state is State.CHANGED and (
-            _has_all_downloads(planned, stock) or not _has_check_command(planned)
-        ):
+        elif self.state is State.CHANGED and (_has_all_downloads(planned, stock) or not _has_check_command(planned)):
             assert self._running is not None
             self.state = State.ASSESSING
             return (events.AssessChange(self._running, planned),)

@@ -19,11 +19,10 @@ class Excerpts:
         """Return the excerpt for this server's site, or None if the server lacks the document."""
         return self._documents.site_excerpt(digest, own)
 
-    def for_worker(
-        self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello
-    ) -> bytes | None:
+    def for_worker(self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello) -> bytes | None:
         """Return the encoded excerpt for a worker process, or None if the process must get the whole document. That
-        is the case if it has a coordinator or a web role, if it runs an older release, or if the excerpt does not fit into a frame.
+        is the case if it has a coordinator or a web role, if it runs an older release, or if the excerpt does not fit
+        into a frame.
         """
         if hello.speaks < versions.first_protocol_with("frame", messages.Excerpt.__name__):
             return None
@@ -42,10 +41,6 @@ class Excerpts:
         if body is None or protocol >= messages.PROTOCOL:
             return ()
         if (digest, protocol) not in self._unknown_keys:
-            self._unknown_keys = {
-                key: keys for key, keys in self._unknown_keys.items() if key[0] in self._bodies
-            }
-            self._unknown_keys[digest, protocol] = document_keys.keys_newer_than_protocol(
-                model.decode(body), protocol
-            )
+            self._unknown_keys = {key: keys for key, keys in self._unknown_keys.items() if key[0] in self._bodies}
+            self._unknown_keys[digest, protocol] = document_keys.keys_newer_than_protocol(model.decode(body), protocol)
         return self._unknown_keys[digest, protocol]

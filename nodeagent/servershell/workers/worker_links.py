@@ -36,9 +36,7 @@ class WorkerLinks:
         self._nothing = mirror.Content(accepted.content.trust)
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
-        self.publisher = publisher.Publisher(
-            me.cluster, me.server_id, self._nothing, accepted.bodies, self._authorize
-        )
+        self.publisher = publisher.Publisher(me.cluster, me.server_id, self._nothing, accepted.bodies, self._authorize)
         self.publisher.excerpt_for = self._excerpt_for
 
     def publish(
@@ -60,9 +58,7 @@ class WorkerLinks:
         self._published = {name: contents.get(name) or self._content_of(name) for name in in_use}
         self._owners, default = owners, self._published[applications.DEFAULT]
         by_worker: dict[str, mirror.Content] = {
-            name: self._published[owner]
-            for name, owner in owners.items()
-            if self._published[owner] is not default
+            name: self._published[owner] for name, owner in owners.items() if self._published[owner] is not default
         }
         by_worker.update(turns.waiting.items())
         return self.publisher.publish(default, by_worker=by_worker)

@@ -29,9 +29,7 @@ def main():
         nargs="*",
         help="a seed, a range such as 0-299, steps, a file with steps, or the name of a planted bug for its steps",
     )
-    parser.add_argument(
-        "-v", dest="detail", action="count", default=0, help="print the story; -vv adds all logs"
-    )
+    parser.add_argument("-v", dest="detail", action="count", default=0, help="print the story; -vv adds all logs")
     parser.add_argument(
         "--with", dest="favoured", action="append", default=[], help="choose this step often in every seed"
     )
@@ -72,9 +70,7 @@ def main():
         file=sys.stderr,
     )
     if options.detail or len(outcomes) > 1:
-        _print_exemptions(
-            sum((collections.Counter(one.exemptions) for one in outcomes), collections.Counter())
-        )
+        _print_exemptions(sum((collections.Counter(one.exemptions) for one in outcomes), collections.Counter()))
     return 1 if failed else 0
 
 
@@ -104,9 +100,7 @@ def _search(options):
 def _search_for_planted_bugs(options):
     searcher, found = search.Search(options.search, lambda _finding: None, stops_at_first=True), set()
     for bug, finding in mutation.find_bugs(searcher, int(options.what[0]), planted.BUGS):
-        _print_failure(
-            f"{bug or 'no planted bug'}, after {finding.after_cpu_s:.0f} s of CPU", finding.outcome
-        )
+        _print_failure(f"{bug or 'no planted bug'}, after {finding.after_cpu_s:.0f} s of CPU", finding.outcome)
         found.add(bug)
     missed = [bug for bug in planted.BUGS if bug not in found]
     print(

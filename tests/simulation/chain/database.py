@@ -1,7 +1,8 @@
 """A simulated database with asynchronous replication, and a client that writes to it every second.
 
-The database behaves like Redis. It keeps its data in its home directory, and a standby replaces its own data with that of the
-instance that it follows, even if that instance is empty. A standby needs the password of the active instance to connect.
+The database behaves like Redis. It keeps its data in its home directory, and a standby replaces its own data with that
+of the instance that it follows, even if that instance is empty. A standby needs the password of the active instance to
+connect.
 """
 
 import os

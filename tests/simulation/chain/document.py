@@ -76,10 +76,7 @@ def _templates(chain):
         if chain.secrets and name in {"shop", "db"}:
             owner = "db" if chain.clients else name
             one["secrets"] = {"password": {"from": owner + "/{site}", "environment": "PASSWORD"}}
-    return {
-        name: {"type": "job" if name == "report" else "process", "params": one}
-        for name, one in params.items()
-    }
+    return {name: {"type": "job" if name == "report" else "process", "params": one} for name, one in params.items()}
 
 
 def _add_sign_template(document, chain):
@@ -89,9 +86,7 @@ def _add_sign_template(document, chain):
         "environment": environment,
         "ready": {"tcp": SIGN_PORT, "interval": "1h"},
     }
-    if (
-        chain.grants
-    ):  # a grant adds this variable, so the signs would otherwise restart whenever they are declared
+    if chain.grants:  # a grant adds this variable, so the signs would otherwise restart whenever they are declared
         params["user"], environment["TIERCAST_NO_NEW_PRIVILEGES"] = teams.SIGNS, "1"
     document["templates"]["sign"] = {"type": "process", "params": params}
     document["variables"] |= dict.fromkeys(teams.SIGN_VARIABLES.values(), "0")
@@ -217,9 +212,7 @@ def places(document):
 def roles_like(document, template, site):
     placed = places(document)
     return [
-        name
-        for name, role in document["roles"].items()
-        if role.get("like") == template and placed[name][0] == site
+        name for name, role in document["roles"].items() if role.get("like") == template and placed[name][0] == site
     ]
 
 

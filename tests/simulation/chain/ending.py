@@ -1,4 +1,6 @@
-"""The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
+"""The last phase of every scenario, which checks P7: after the faults, everything converges or says what it
+waits for.
+"""
 
 import datetime as dt
 import re
@@ -28,16 +30,12 @@ WAITING = frozenset({"held", "reverted", "maintenance"})
 TURNS_S = 420.0  # five replicas that restart a minute apart, or a busy program that gives up
 OPEN_HOURS = (6 * 24 + 2, 6 * 24 + 6, 6 * 24 + 12)
 """Every window of the steps is open at one of these hours of the week, which are on Sunday."""
-HALTED_JOINT_RELEASE = (
-    r"holds its servers back; to continue it, run `tiercast rollout (\w+) --revision (\d+)`"
-)
+HALTED_JOINT_RELEASE = r"holds its servers back; to continue it, run `tiercast rollout (\w+) --revision (\d+)`"
 """P14: `--replace` for one application does not continue a release that another application takes part in."""
 
 
 def finish(world):
-    if world.records.disturbed(
-        KERNEL.now, only={"line", "cut"}
-    ):  # an offline server must keep the deadline too
+    if world.records.disturbed(KERNEL.now, only={"line", "cut"}):  # an offline server must keep the deadline too
         world.wait_for(FAILOVER_S, lambda: not any(deadlines.unconfirmed(world.records, KERNEL.now)))
     for final_check in world.checks_before_healing.values():
         final_check()
@@ -67,9 +65,7 @@ def finish(world):
     world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
     _hurry_other_applications(world, last, applied)
     if missing := service.missing(world.records, last, KERNEL.now):
-        raise BrokenPromiseError(
-            "P7", f"{', '.join(missing)} did not converge:\n{world.tiercast('status').output}"
-        )
+        raise BrokenPromiseError("P7", f"{', '.join(missing)} did not converge:\n{world.tiercast('status').output}")
     _await(
         world,
         "these servers do not converge",
@@ -157,9 +153,7 @@ def _apply_for_the_last_time(world):
     while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
-        if exact := re.search(
-            r"(?:use|add) (--allow-removals) (\d+)", result.errors
-        ):  # a rename, or many roles
+        if exact := re.search(r"(?:use|add) (--allow-removals) (\d+)", result.errors):  # a rename, or many roles
             everything = exact.groups()
         if "this change would separate them" in result.errors:
             changes.hurry(world, "resume --now")  # as the error suggests
@@ -169,9 +163,7 @@ def _apply_for_the_last_time(world):
     for how, revision in dict.fromkeys(re.findall(HALTED_JOINT_RELEASE, result.errors + result.output)):
         changes.steer_with(world, ("rollout", how, "--revision", revision))  # as the warning suggests
     if world.chain.applications and "already scheduled" in result.errors + result.output:
-        changes.hurry(
-            world, "resume --now"
-        )  # P14: a change does not hurry the release of another application
+        changes.hurry(world, "resume --now")  # P14: a change does not hurry the release of another application
     return result
 
 
@@ -186,7 +178,8 @@ def _released_applications(applied):
 
 def _hurry_other_applications(world, last, applied):
     """P14: a change of one application, even with `--now`, leaves the others waiting for their windows. They may wait
-    to stop a program or to change a job, so only the status shows the wait. A released application must converge on its own.
+    to stop a program or to change a job, so only the status shows the wait. A released application must converge on its
+    own.
     """
     released = _released_applications(applied)
     others = {"default", *teams.declared(world.document)} - released
@@ -226,9 +219,7 @@ def _explained(world):
 def _unexplained(states, rows):
     if rows is None:
         return ["the coordinator does not respond"]
-    return [
-        f"{row['server']} is {row['sync']} ({row['reason']})" for row in rows if row["sync"] not in states
-    ]
+    return [f"{row['server']} is {row['sync']} ({row['reason']})" for row in rows if row["sync"] not in states]
 
 
 def _await(world, complaint, problems):

@@ -59,11 +59,7 @@ class Coverage(msgspec.Struct):
         """A step is worth repeating in a situation if it has options, because they are drawn anew."""
         times, total_s = self.costs.get(step.name, (1, 0.0))
         repeats = self.tried.get(situation, {}).get(_label(step), 0)
-        return (
-            1
-            / (1 + repeats) ** (1 if step.arguments.get("options") else 3)
-            / max(1, total_s / times / CHEAP_S)
-        )
+        return 1 / (1 + repeats) ** (1 if step.arguments.get("options") else 3) / max(1, total_s / times / CHEAP_S)
 
 
 def _label(step):
@@ -182,9 +178,7 @@ class Generator:
             if step := self._least_familiar(name, draw):
                 weight = kind.weight * (1 + 2 * kind.often(draw)) * (6 if name in self._favoured else 1)
                 steps.append(step)
-                weights.append(
-                    (weight**2 + self.coverage.untried_weight(name)) * self.coverage.appeal(here, step)
-                )
+                weights.append((weight**2 + self.coverage.untried_weight(name)) * self.coverage.appeal(here, step))
         return steps, weights
 
     def _least_familiar(self, name, draw, **fixed):

@@ -1,7 +1,7 @@
 """Measures the search by the share of the planted bugs that it finds without their stories.
 
-All bugs are planted together, so that one search serves for all of them. A bug counts as found if the steps of a failure
-also fail with that bug alone, and pass without it. The search then continues without that bug.
+All bugs are planted together, so that one search serves for all of them. A bug counts as found if the steps of a
+failure also fail with that bug alone, and pass without it. The search then continues without that bug.
 """
 
 import contextlib

@@ -137,9 +137,7 @@ def rotation_of_the_group_password_stalls():
     replace(placements, "awaits_secret", returning(False))
 
 
-@bug(
-    "branch name=b1 servers=2 databases=2; cut_line site=b1; stop_server server=b1a seconds=1000; wait seconds=35"
-)
+@bug("branch name=b1 servers=2 databases=2; cut_line site=b1; stop_server server=b1a seconds=1000; wait seconds=35")
 def stopped_servers_stay_voters():
     alter(
         electorate,
@@ -162,9 +160,7 @@ def offline_branch_loses_its_window():
         view = ctx.convergence
         online = {entry.name for server, entry in view.targets.items() if view.facts[server].links}
         return tuple(
-            pending.PendingChange(owed.change, owed.servers & online)
-            for owed in changes
-            if owed.servers & online
+            pending.PendingChange(owed.change, owed.servers & online) for owed in changes if owed.servers & online
         )
 
     alter(pending, "drop_started", forget_offline)
@@ -178,9 +174,7 @@ def returning_branch_ignores_keep():
     alter(restarts, "conditions", lambda owed, *_given: owed if owed is not None and owed.period else None)
 
 
-@bug(
-    "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
-)
+@bug("branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback")
 def undo_restarts_all_replicas():
     replace(policy_inputs, "undone_keep", returning(objects.MinReadyReplicas()))
     replace(restarts, "overdue_conditions", returning(None))
@@ -321,9 +315,7 @@ def revert_lacks_its_artifact():
 @bug(stored("power_cut_between_two_releases"))
 def power_cut_starts_an_older_release():
     begin = role_state.RoleMachine.__init__
-    replace(
-        role_state.RoleMachine, "__init__", lambda self, name, good, _latest: begin(self, name, good, None)
-    )
+    replace(role_state.RoleMachine, "__init__", lambda self, name, good, _latest: begin(self, name, good, None))
 
 
 @bug("branch name=b1 servers=3 relays=2; cut_relay_line site=b1 relay=a; expect_site_online site=b1")
@@ -379,9 +371,7 @@ def each_transfer_has_its_own_budget():
     replace(
         site_lines.SiteBudgets,
         "wait",
-        lambda lines, site, direction, piece, *rest: wait(
-            lines, f"{site} {piece.traffic}", direction, piece, *rest
-        ),
+        lambda lines, site, direction, piece, *rest: wait(lines, f"{site} {piece.traffic}", direction, piece, *rest),
     )
 
 

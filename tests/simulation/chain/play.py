@@ -91,9 +91,7 @@ class Run:
         chain.tell(f"step: {step}")
         effects, number = chain.effects, chain.number
         site, server = step.arguments.get("site"), step.arguments.get("server")
-        if (not site or site in chain.document["sites"]) and (
-            not server or server in chain.document["servers"]
-        ):
+        if (not site or site in chain.document["sites"]) and (not server or server in chain.document["servers"]):
             registry.STEPS[step.name].function(chain, **step.arguments)
         if requests := chain.records.requests[number:]:
             return not all(request.is_refused for request in requests)
@@ -178,9 +176,7 @@ def _live(run, one):
     for step in one.steps:
         run.take(step)
     if one.favoured is not None:
-        generator.play_seed(
-            generator.Generator(run, random.Random(one.seed), generator.Coverage(), one.favoured)
-        )
+        generator.play_seed(generator.Generator(run, random.Random(one.seed), generator.Coverage(), one.favoured))
     ending.finish(run.world)
 
 
@@ -221,12 +217,8 @@ class _Story:
             self.crashed(process, sys.exception())
         elif self._detail >= LOGS and level > 10:
             fields = " ".join(f"{name}={value}" for name, value in facts.items())
-            print(
-                self.clock, f"  {process.machine.name} {process.name}: {phrase} {fields}", file=sys.__stdout__
-            )
+            print(self.clock, f"  {process.machine.name} {process.name}: {phrase} {fields}", file=sys.__stdout__)
 
     def crashed(self, process, problem):
         stack = "".join(traceback.format_exception(problem))[-3000:]
-        KERNEL.fail(
-            records.BrokenPromiseError("crash", f"{process.name} on {process.machine.name}:\n{stack}")
-        )
+        KERNEL.fail(records.BrokenPromiseError("crash", f"{process.name} on {process.machine.name}:\n{stack}"))

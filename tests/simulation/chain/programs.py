@@ -1,4 +1,6 @@
-"""The simulated programs: a shop with replicas, a printer, a sign and a nightly report. The database is in `database`."""
+"""The simulated programs: a shop with replicas, a printer, a sign and a nightly report. The database is in
+`database`.
+"""
 
 import functools
 import pathlib
@@ -49,9 +51,7 @@ def begin(world, process, stop_s=0.2):
         site=server.site,
         server=server.name,
         disk=server.disk,
-        settings={
-            name: int(environment[name.upper()].split()[-1]) for name in names if name.upper() in environment
-        },
+        settings={name: int(environment[name.upper()].split()[-1]) for name in names if name.upper() in environment},
         started_at=KERNEL.now,
         started_wall=KERNEL.wall,
         previous=next(earlier, None),

@@ -39,7 +39,9 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
 
     number: int
     kind: str
-    """`apply`, `rotate`, `rollback`, `abort`, `prepare`, `restore`, or `release` for a command that only ends the wait for a window."""
+    """`apply`, `rotate`, `rollback`, `abort`, `prepare`, `restore`, or `release` for a command that only ends the wait
+    for a window.
+    """
     words: list
     at: float
     document: dict

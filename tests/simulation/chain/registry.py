@@ -147,9 +147,7 @@ def options(draw):
 
 def together_with(*names, probability=1.0):
     """For `often`: a step that is of use together with one of these steps or options."""
-    return lambda draw: (
-        probability * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)
-    )
+    return lambda draw: probability * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)
 
 
 def has_windows(draw):

@@ -1,4 +1,6 @@
-"""A scenario is a chain and a list of steps. Its text has one line for each part, such as `cut_line site=b1 seconds=40`."""
+"""A scenario is a chain and a list of steps. Its text has one line for each part, such as
+`cut_line site=b1 seconds=40`.
+"""
 
 import shlex
 
@@ -14,9 +16,7 @@ class Step(msgspec.Struct, frozen=True):
     arguments: dict
 
     def __str__(self):
-        return " ".join(
-            [self.name, *(f"{key}={shlex.quote(str(value))}" for key, value in self.arguments.items())]
-        )
+        return " ".join([self.name, *(f"{key}={shlex.quote(str(value))}" for key, value in self.arguments.items())])
 
 
 class Scenario(msgspec.Struct, frozen=True):
@@ -32,9 +32,7 @@ class Scenario(msgspec.Struct, frozen=True):
 
     def __str__(self):
         head = Step("chain", {"seed": self.seed, **_chosen(self.chain)})
-        return "\n".join(
-            map(str, (head, *(Step("branch", _chosen(one)) for one in self.branches), *self.steps))
-        )
+        return "\n".join(map(str, (head, *(Step("branch", _chosen(one)) for one in self.branches), *self.steps)))
 
 
 def _chosen(shape):

@@ -1,8 +1,8 @@
 """Searches for broken promises within a budget of CPU time.
 
-The chains take the starting states in turn. From each state, the search enumerates short sequences of a change, a fault and an undo, any of
-which may be missing. Every step runs in a fork of the state before it, so no beginning is simulated twice. More steps
-start from a run that has reached a new combination of situation and step.
+The chains take the starting states in turn. From each state, the search enumerates short sequences of a change, a fault
+and an undo, any of which may be missing. Every step runs in a fork of the state before it, so no beginning is simulated
+twice. More steps start from a run that has reached a new combination of situation and step.
 """
 
 import collections
@@ -171,8 +171,6 @@ def _kind_of(outcome):
     """
     lines = outcome.problem.strip().splitlines()
     message = lines[-1] if outcome.promise in {"crash", "error"} else lines[0].partition("] ")[2]
-    steps = [line for line in outcome.scenario.splitlines() if not line.startswith(("settle", "wait "))] or [
-        ""
-    ]
+    steps = [line for line in outcome.scenario.splitlines() if not line.startswith(("settle", "wait "))] or [""]
     step = re.match(r"\w*( what=\w+)?", steps[-1])[0] + "".join(re.findall(r"--[\w-]+", steps[-1]))
     return re.sub(r"\(.*?\)|\S*\d\S*", "", message)[:80] + step

@@ -47,9 +47,7 @@ class Server:
 
     def _restart(self, agent):
         if "an unexpected error occurred" in agent.streams.errors:
-            KERNEL.fail(
-                records.BrokenPromiseError("crash", f"the agent of {self.name}: {agent.streams.errors}")
-            )
+            KERNEL.fail(records.BrokenPromiseError("crash", f"the agent of {self.name}: {agent.streams.errors}"))
         elif agent.status > 0:
             self._world.tell(f"{self.name}: the agent has exited: {agent.streams.errors}")
         KERNEL.after(RESTART_S, self.start_agent)
@@ -82,8 +80,4 @@ class Server:
 
     def processes(self):
         """Return the server agent and the worker processes."""
-        return [
-            one
-            for one in self.machine.processes.values()
-            if one.streams is not None and one.name != "command"
-        ]
+        return [one for one in self.machine.processes.values() if one.streams is not None and one.name != "command"]

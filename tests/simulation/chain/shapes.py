@@ -50,7 +50,9 @@ class Chain(msgspec.Struct, frozen=True):
     applications: int = 0
     """How many of `teams.APPLICATIONS` the first document declares."""
     calls: int = 0
-    """Which shop each sign calls, at the port that the document gives it: 1 on its own server, 2 on the neighbouring one."""
+    """Which shop each sign calls, at the port that the document gives it: 1 on its own server, 2 on the neighbouring
+    one.
+    """
     grants: int = 0
     """Whether the signs have a grant while they are declared, and their team has its own token."""
 

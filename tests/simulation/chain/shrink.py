@@ -81,13 +81,7 @@ def _simpler(shape):
 def _simpler_arguments(one):
     for at, step in enumerate(one.steps):
         for key, choices in registry.STEPS[step.name].arguments.items():
-            simplest = (
-                ""
-                if choices is registry.options
-                else step.arguments[key]
-                if callable(choices)
-                else choices[0]
-            )
+            simplest = "" if choices is registry.options else step.arguments[key] if callable(choices) else choices[0]
             if step.arguments[key] != simplest:
                 simpler = scenario.Step(step.name, step.arguments | {key: simplest})
                 yield replace(one, steps=_with(one.steps, at, simpler))

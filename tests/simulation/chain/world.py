@@ -36,7 +36,9 @@ class Result(msgspec.Struct):
 
 
 class Sight(msgspec.Struct):
-    """What the operator saw at the last `settle`. The servers and the rollout are empty if the coordinator did not respond."""
+    """What the operator saw at the last `settle`. The servers and the rollout are empty if the coordinator did not
+    respond.
+    """
 
     servers: list = []
     rollout: dict = {}
@@ -111,18 +113,12 @@ class World:
         texts = (process.streams.output, process.streams.errors)
         result = Result(process.status, *(naming.translate(text, self.first_names) for text in texts))
         self.effects += result.status not in REFUSED
-        self.tell(
-            f"exit {result.status}\n{result.errors}{'' if quiet or 'json' in words else result.output}".strip()
-        )
-        assert not result.errors.startswith(("error: unknown option", "error: unknown command")), (
-            result.errors
-        )
+        self.tell(f"exit {result.status}\n{result.errors}{'' if quiet or 'json' in words else result.output}".strip())
+        assert not result.errors.startswith(("error: unknown option", "error: unknown command")), result.errors
         if "an unexpected error occurred" in result.errors or "\n  request: " in result.errors:
             raise records.BrokenPromiseError("crash", f"`tiercast {line}`: {result.errors}")
         if must and result.status:
-            raise records.BrokenPromiseError(
-                "P7", f"`tiercast {line}` failed: {result.errors}{result.output}"
-            )
+            raise records.BrokenPromiseError("P7", f"`tiercast {line}` failed: {result.errors}{result.output}")
         return result
 
     def _has_ended(self, process):
@@ -192,9 +188,7 @@ class World:
         self.checker.answered(request)
         if not request.is_refused:
             self.document, self.secrets = wanted, secrets
-        if moved := re.search(
-            r"contexts with (\S+) .*: tiercast context servers (\S+)", result.output + result.errors
-        ):
+        if moved := re.search(r"contexts with (\S+) .*: tiercast context servers (\S+)", result.output + result.errors):
             self.tiercast("context", "servers", *moved.groups())
         return result
 
@@ -203,10 +197,7 @@ class World:
         wanted = document.edited(self.document, edit)
         document.connect(wanted, self.chain)
         for name in document.secret_names(wanted):
-            if (
-                name not in self.secrets
-                and not self.tiercast("secret", "put", name, given="password 0").status
-            ):
+            if name not in self.secrets and not self.tiercast("secret", "put", name, given="password 0").status:
                 self.secrets[name] = 0
         words = ("apply", self.write(wanted), "--yes", "--wait", "none", *shlex.split(options))
         return self.request(kind, words, wanted, **how)
@@ -274,17 +265,13 @@ class World:
         head.tiercast("server", "init", *names, "--address", document.HEAD_ADDRESS, must=True)
         head.enable()
         self.wait(1.0)
-        self.tiercast(
-            "login", "ada", "--ttl", "30d", "--password-stdin", given="a few secret words\n", must=True
-        )
+        self.tiercast("login", "ada", "--ttl", "30d", "--password-stdin", given="a few secret words\n", must=True)
         for branch in list(self.branches.values()):
             self.open(branch)
         self.upload(0)
         self.apply(lambda _document: None, "--now", must=True)
         if not self.wait_for(START_S, lambda: self.checker.everything_serves(KERNEL.now)):
-            raise records.BrokenPromiseError(
-                "P7", f"the chain does not start: {self.tiercast('status').output}"
-            )
+            raise records.BrokenPromiseError("P7", f"the chain does not start: {self.tiercast('status').output}")
         self.wait(SYNC_S if any(branch.databases > 1 for branch in self.branches.values()) else 1.0)
         for function in registry.FOUNDING:
             function(self)

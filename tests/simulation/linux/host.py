@@ -84,9 +84,7 @@ def _install_processes():
     procfs.memory_bytes = lambda _pid, _page_bytes: None
     procfs.PROC = pathlib.Path(os.devnull, "proc")
     process_tree.send = launcher.send
-    process_tree.kill_and_wait = lambda found, _within_s: [
-        launcher.send(one, signal.SIGKILL) for one in found
-    ]
+    process_tree.kill_and_wait = lambda found, _within_s: [launcher.send(one, signal.SIGKILL) for one in found]
     process_tree.set_subreaper = lambda **_named: False
     process_tree.exited_children = frozenset
     accounts.find = lambda _user, _group: accounts.Account()

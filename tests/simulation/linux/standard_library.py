@@ -85,10 +85,10 @@ def _install_clocks():
 
 
 def _start_thread(thread):
-    """The Python client's threads for connecting and renewing hold no lock while they wait, so greenlets can run them."""
-    if not thread.name.startswith(
-        ("tiercast connect", "tiercast lease", "tiercast renewal", "tiercast revocation")
-    ):
+    """The Python client's threads for connecting and renewing hold no lock while they wait, so greenlets
+    can run them.
+    """
+    if not thread.name.startswith(("tiercast connect", "tiercast lease", "tiercast renewal", "tiercast revocation")):
         raise AssertionError(f"the simulation has no threads: replace {thread.name} in linux/host.py")
     KERNEL.start_thread(KERNEL.current, thread.run)
 

@@ -57,9 +57,7 @@ def _launch():
     versions = getattr(KERNEL.current.machine, "versions", None)
     if versions is not None:
         if versions.state.current.endswith(BROKEN):
-            state = launcher.given_up(
-                msgspec.to_builtins(versions.state), "the server agent exited with status 1"
-            )
+            state = launcher.given_up(msgspec.to_builtins(versions.state), "the server agent exited with status 1")
             versions.state = msgspec.convert(state, upgrade.State)
         KERNEL.current.version = versions.state.current
     return versions

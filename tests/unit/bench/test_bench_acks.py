@@ -18,9 +18,7 @@ def row(server: names.ServerId, *, linked: bool = True, version: names.Version =
 
 def test_an_ack_counts_also_where_its_server_counts_as_silent_right_afterwards() -> None:
     evaluated = convergence.Convergence()
-    targets = {
-        server: convergence.TargetServer(names.ServerName(server), names.SiteName("s")) for server in SERVERS
-    }
+    targets = {server: convergence.TargetServer(names.ServerName(server), names.SiteName("s")) for server in SERVERS}
     evaluated.activate(names.RolloutId("r2"), VERSION, DIGEST, targets, 1.0)
     evaluated.record_rows(RELAY, True, [row(server, version=names.Version(1, 1)) for server in SERVERS], 2.0)
     assert mic.acks(evaluated) == 0

@@ -59,9 +59,7 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
     for hello, *acks in anyio.run(play):
         assert isinstance(hello, messages.Hello)
         assert [
-            ack.state.version.revision
-            for ack in map(split_acks.with_full_acks, acks)
-            if isinstance(ack, messages.Ack)
+            ack.state.version.revision for ack in map(split_acks.with_full_acks, acks) if isinstance(ack, messages.Ack)
         ] == list(range(1, 8))
 
 
@@ -82,9 +80,7 @@ def test_heartbeats_keep_their_pace_while_turns_of_the_loop_are_long(monkeypatch
             raise TimeoutError
 
     loop = types.SimpleNamespace(time=lambda: now[0])
-    monkeypatch.setattr(
-        lean_agents, "asyncio", types.SimpleNamespace(sleep=sleep, get_running_loop=lambda: loop)
-    )
+    monkeypatch.setattr(lean_agents, "asyncio", types.SimpleNamespace(sleep=sleep, get_running_loop=lambda: loop))
     with pytest.raises(TimeoutError):
         anyio.run(lean_agents._beat, [types.SimpleNamespace(beat=lambda: beats.append(now[0]))])
     assert len(beats) == 60 / limits.HEARTBEAT_S

@@ -1,4 +1,6 @@
-"""What a bench says before it starts anything, and what it shows when it does not come to its end; nothing is started."""
+"""What a bench says before it starts anything, and what it shows when it does not come to its end; nothing
+is started.
+"""
 
 import cProfile
 import os
@@ -43,9 +45,7 @@ def test_too_few_descriptors_are_reported_with_the_command_that_helps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     limited(monkeypatch, 300)
-    with pytest.raises(
-        errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)"
-    ) as raised:
+    with pytest.raises(errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)") as raised:
         checks.check(NEED)
     assert raised.value.hint.startswith("run `ulimit -n 356`")
     assert "open-file limit" in refused("propagation", "--servers", "1000", "--sites", "2").message
@@ -90,9 +90,7 @@ def test_too_little_memory_is_also_reported_for_a_container(
     monkeypatch.setattr(checks, "CGROUP", tmp_path)
     saved(tmp_path / "memory.max", "104857600\n")
     saved(tmp_path / "memory.current", "52428800\n")
-    with pytest.raises(
-        errors.UsageError, match=r"not enough memory: 50 MiB available \(about 222 MiB needed\)"
-    ):
+    with pytest.raises(errors.UsageError, match=r"not enough memory: 50 MiB available \(about 222 MiB needed\)"):
         checks.check(NEED)
     saved(tmp_path / "memory.max", "max\n")
     checks.check(NEED)
@@ -101,14 +99,10 @@ def test_too_little_memory_is_also_reported_for_a_container(
 def test_ports_that_others_hold_are_not_free(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     row = "0: 0100007F:{port:04X} 00000000:0000 {state} 0\n"
     rows = "".join(row.format(port=40_000 + n, state="01") for n in range(30))
-    rows += "".join(
-        row.format(port=40_050 + n, state="06") for n in range(30)
-    )  # only waiting to be forgotten
+    rows += "".join(row.format(port=40_050 + n, state="06") for n in range(30))  # only waiting to be forgotten
     monkeypatch.setattr(checks, "PORT_RANGE", saved(tmp_path / "range", "40000 40109\n"))
     monkeypatch.setattr(checks, "SOCKETS", (saved(tmp_path / "tcp", "head\n" + rows), tmp_path / "none"))
-    with pytest.raises(
-        errors.UsageError, match=r"too few free ports: 80 in the range 40000\.\.40109 .* need 100\)"
-    ):
+    with pytest.raises(errors.UsageError, match=r"too few free ports: 80 in the range 40000\.\.40109 .* need 100\)"):
         checks.check(NEED)
 
 
@@ -125,9 +119,7 @@ def test_an_unwritable_page_is_reported_before_the_run(tmp_path: pathlib.Path) -
 
 def test_growth_of_nothing_and_sites_without_servers_are_refused() -> None:
     nothing = ("growth", "--servers", "none", "--sites", "none", "--document-sizes", "none")
-    assert (
-        refused(*nothing).message == "there is nothing to measure, because all three series are set to `none`"
-    )
+    assert refused(*nothing).message == "there is nothing to measure, because all three series are set to `none`"
     assert "every site needs a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
 
 

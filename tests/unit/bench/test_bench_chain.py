@@ -18,9 +18,7 @@ def roles(tax):
 
 def test_the_changed_variable_changes_only_the_programs_of_one_running_server():
     before, after = roles(1), roles(2)
-    assert {after[name].server for name in after if after[name] != before[name]} == {
-        document.CHANGED_SERVER.name
-    }
+    assert {after[name].server for name in after if after[name] != before[name]} == {document.CHANGED_SERVER.name}
 
 
 def test_the_traffic_of_a_site_counts_both_directions_of_the_connections_that_leave_it():

@@ -17,9 +17,7 @@ def test_a_refused_put_is_repeated_and_a_confirmed_one_is_not(monkeypatch):
         client.connection_made(types.SimpleNamespace(write=written.extend))
         refused, confirmed = client.put(b"a", b"refused"), client.put(b"b", b"confirmed")
         client.data_received(http2.frame(HEADERS, LAST, refused))
-        client.data_received(
-            http2.frame(DATA, 0, confirmed, bytes(5)) + http2.frame(HEADERS, LAST, confirmed)
-        )
+        client.data_received(http2.frame(DATA, 0, confirmed, bytes(5)) + http2.frame(HEADERS, LAST, confirmed))
         await asyncio.sleep(0.01)
 
     asyncio.run(main())

@@ -16,9 +16,7 @@ SAMPLE = saved.read([ROOT / "bench/results/two-cores/propagation-1KiB.jsonl"]).r
 
 def save(folder, name, times_ms, foreign=0.0):
     lines = [
-        msgspec.structs.replace(
-            SAMPLE, system=system, transport=transport, convergence_ms=ms, foreign=foreign
-        )
+        msgspec.structs.replace(SAMPLE, system=system, transport=transport, convergence_ms=ms, foreign=foreign)
         for (system, transport), ms in times_ms.items()
     ]
     (folder / f"{name}.jsonl").write_text("\n".join(map(results.line, lines)))

@@ -19,14 +19,10 @@ def packet(source_port, port, flags):
 
 
 def test_a_line_is_read_with_its_parts_in_any_order():
-    assert (
-        model.parse("600ms,256kbit,1%") == model.parse("0.6s, 1%, 256kbit") == model.Line(0.6, 32_000, 0.01)
-    )
+    assert model.parse("600ms,256kbit,1%") == model.parse("0.6s, 1%, 256kbit") == model.Line(0.6, 32_000, 0.01)
 
 
-@pytest.mark.parametrize(
-    "text", ["", "80", "0ms", "1h", "80ms,", "80ms,0kbit", "80ms,nan%", "80ms,1%,2%", "80ms,90%"]
-)
+@pytest.mark.parametrize("text", ["", "80", "0ms", "1h", "80ms,", "80ms,0kbit", "80ms,nan%", "80ms,1%,2%", "80ms,90%"])
 def test_an_invalid_line_is_rejected(text):
     with pytest.raises(errors.UsageError):
         model.parse(text)

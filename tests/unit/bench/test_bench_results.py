@@ -22,9 +22,11 @@ from coordinator import errors
 def result(system: str = "tiercast", **changes: object) -> results.Result:
     given: dict[str, object] = {
         "system": system, "mode": "propagation", "change": "full", "revision": 1, "round": 1, "sites": 2, "agents": 10,
-        "acks": 10, "document_bytes": 1024, "transport": "plain", "loop": "uvloop", "publish_ms": 1.0, "payload_ms": 2.0,
+        "acks": 10, "document_bytes": 1024, "transport": "plain", "loop": "uvloop", "publish_ms": 1.0,
+        "payload_ms": 2.0,
         "convergence_ms": 3.0, "server_cpu_s": 0.001, "foreign": 0.0, "loaded": False,
-        "processes": (running_system.Process("publisher", "mic", 0.001, 1), running_system.Process("agents", "agents0", 0.002, 1)),
+        "processes": (running_system.Process("publisher", "mic", 0.001, 1),
+        running_system.Process("agents", "agents0", 0.002, 1)),
         "hops": {"ic-agent": running_system.Flow(10, 10_000, 10, 500)},
     }  # fmt: skip
     return results.Result(**{**given, **changes})  # type: ignore[arg-type]
@@ -57,9 +59,7 @@ def test_a_page_shows_every_row_and_what_the_machine_was() -> None:
     )  # fmt: skip
     rows = results.rows([result(), result("tree-c", convergence_ms=1.0), result(foreign=0.5, mode="full")])
     away = [results.Missing(system="nats", missing="not installed")]
-    made = html_page.page(
-        html_page.ReportContent(rows=rows, missing=away, lacks={"tree-c": "no names"}, where=where)
-    )
+    made = html_page.page(html_page.ReportContent(rows=rows, missing=away, lacks={"tree-c": "no names"}, where=where))
     assert "an &lt;old&gt; one" in made
     assert "not installed" in made
     assert "no names" in made
@@ -72,9 +72,7 @@ def test_a_page_shows_every_row_and_what_the_machine_was() -> None:
 
 def test_compare_ends_with_1_where_a_figure_is_worse_than_the_margin(tmp_path: pathlib.Path) -> None:
     was = saved(tmp_path / "was", result())
-    assert (
-        run("compare", str(was), str(saved(tmp_path / "same", result(convergence_ms=3.3)))).return_value == 0
-    )
+    assert run("compare", str(was), str(saved(tmp_path / "same", result(convergence_ms=3.3)))).return_value == 0
     worse = saved(tmp_path / "worse", result(convergence_ms=4.5))
     assert run("compare", str(was), str(worse)).return_value == 1
     assert run("compare", str(was), str(worse), "--margin", "0.6").return_value == 0
@@ -107,9 +105,7 @@ def test_a_saved_file_is_shown_again_with_its_page(tmp_path: pathlib.Path) -> No
 
 def test_modes_and_transports_never_share_a_bar_of_the_chart():
     kinds = [
-        result(mode=mode, transport=variant)
-        for mode in ("lean", "propagation", "full")
-        for variant in ("plain", "tls")
+        result(mode=mode, transport=variant) for mode in ("lean", "propagation", "full") for variant in ("plain", "tls")
     ]
     assert len(set(png_plots._labels(results.rows(kinds)))) == len(kinds)
 
@@ -120,9 +116,7 @@ def test_documents_are_measured_by_what_is_done_to_them(monkeypatch) -> None:
     found = {one.figure: one for one in bench_saved.of(lines, "documents").figures}
     assert {"read_json_ms", "validate_ms", "difference_ms", "plan_ms"} <= set(found)
     assert {
-        f"command_{name}_{figure}"
-        for name in ("validate", "fmt", "plan")
-        for figure in ("cpu_us", "peak_bytes")
+        f"command_{name}_{figure}" for name in ("validate", "fmt", "plan") for figure in ("cpu_us", "peak_bytes")
     } <= set(found)
     assert all(one.value > 0 for one in found.values())
     commands_load = [one.foreign for name, one in found.items() if name.startswith("command_")]

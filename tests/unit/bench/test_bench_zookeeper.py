@@ -37,9 +37,7 @@ def plugged(session: clients.Session) -> Wire:
     session.connection_made(cast("Any", wire))
     (greeting,) = wire.frames()
     assert struct.unpack_from(">iqiq", greeting) == (0, 0, clients.SESSION_MS, 0)
-    session.data_received(
-        framed(struct.pack(">iiq", 0, clients.SESSION_MS, 7) + clients.buffer(bytes(16)) + b"\0")
-    )
+    session.data_received(framed(struct.pack(">iiq", 0, clients.SESSION_MS, 7) + clients.buffer(bytes(16)) + b"\0"))
     assert session.opened.is_set()
     return wire
 
@@ -88,11 +86,7 @@ def test_a_publisher_counts_what_is_created_below_its_revision_alone() -> None:
 def test_a_revision_is_one_transaction() -> None:
     sent = clients.together(((1, b"one"), (5, b"two")))
     assert sent == (
-        struct.pack(">ibi", 1, 0, -1)
-        + b"one"
-        + struct.pack(">ibi", 5, 0, -1)
-        + b"two"
-        + struct.pack(">ibi", -1, 1, -1)
+        struct.pack(">ibi", 1, 0, -1) + b"one" + struct.pack(">ibi", 5, 0, -1) + b"two" + struct.pack(">ibi", -1, 1, -1)
     )
 
 
@@ -104,9 +98,7 @@ def test_a_server_that_hangs_up_while_it_starts_is_no_session() -> None:
     assert session.lost
 
 
-def test_a_peer_that_is_not_installed_says_so(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_peer_that_is_not_installed_says_so(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(jars, "DEBIAN", tmp_path / "none.jar")
     reported = {name: one.missing() for name, one in systems.PEERS.items()}

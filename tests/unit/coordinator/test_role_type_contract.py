@@ -51,9 +51,7 @@ class Point:
 def check(params):
     text = SMALL.replace("roles:\n", f"roles:\n  ticker1: {{type: ticker, params: {params}}}\n", 1)
     text = text.replace("      - web1\n", "      - web1\n      - ticker1\n")
-    found = reading.check(
-        [reading.Source("it", text.encode())], {**role_types.load(), "ticker": TICKER}
-    ).findings
+    found = reading.check([reading.Source("it", text.encode())], {**role_types.load(), "ticker": TICKER}).findings
     return [(one.rule, one.path, one.message) for one in found]
 
 

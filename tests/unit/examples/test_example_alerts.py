@@ -73,9 +73,7 @@ def promtool_tests(alert: str, case: Case) -> list[dict[str, Any]]:
         {
             "interval": "1m",
             "input_series": [{"series": name, "values": values} for name, values in series.items()],
-            "alert_rule_test": [
-                {"eval_time": f"{case.minutes}m", "alertname": alert, "exp_alerts": expected}
-            ],
+            "alert_rule_test": [{"eval_time": f"{case.minutes}m", "alertname": alert, "exp_alerts": expected}],
         }
         for series, expected in ((case.series, comes), (case.quiet, []))
     ]
@@ -143,17 +141,12 @@ def test_promtool_can_read_what_the_dashboard_asks_for(tmp_path: pathlib.Path) -
     rules_ = [{"record": f"panel:{number}", "expr": one} for number, one in enumerate(requests)]
     file = tmp_path / "panels.yaml"
     file.write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules_}]}), encoding="utf-8")
-    ran = subprocess.run(
-        ["promtool", "check", "rules", str(file)], capture_output=True, text=True, check=False
-    )
+    ran = subprocess.run(["promtool", "check", "rules", str(file)], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert f"{len(requests)} rules found" in ran.stdout
 
 
 def test_every_alert_names_a_command_that_exists() -> None:
     known = dict(commands.commands())
-    wrong = {
-        alert: commands.wrong_with(case.command.removeprefix("tiercast "), known)
-        for alert, case in CASES.items()
-    }
+    wrong = {alert: commands.wrong_with(case.command.removeprefix("tiercast "), known) for alert, case in CASES.items()}
     assert {alert: reported for alert, reported in wrong.items() if reported} == {}

@@ -57,9 +57,7 @@ class Liar:
 
 
 def kind(**more: Any) -> role.RoleType:
-    return role.RoleType(
-        names.RoleTypeName("liar"), Params, lambda: Liar, hot=lambda _old, _new: True, **more
-    )
+    return role.RoleType(names.RoleTypeName("liar"), Params, lambda: Liar, hot=lambda _old, _new: True, **more)
 
 
 @pytest.fixture
@@ -129,9 +127,7 @@ class Counter(Liar):
 
 
 def test_a_change_does_not_deadlock_with_a_concurrent_health_report(tmp_path):
-    counter = role.RoleType(
-        names.RoleTypeName("counter"), Params, lambda: Counter, hot=lambda _old, _new: True
-    )
+    counter = role.RoleType(names.RoleTypeName("counter"), Params, lambda: Counter, hot=lambda _old, _new: True)
     with testing.Node(counter, tmp_path) as node:
         node.start({})
         assert {node.change({"word": str(number)}) for number in range(20)} == {"hot"}

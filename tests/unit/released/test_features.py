@@ -15,9 +15,7 @@ HOW_TO_ADD = "add a line to IN_DOCUMENTS in coordinator/features.py"
 REJECTED = {"health.done"}
 """Paths that the types have but that no valid document contains."""
 PARAMETERS = {
-    one.name.removeprefix("parameters of "): one
-    for one in registry.formats()
-    if one.name.startswith("parameters of ")
+    one.name.removeprefix("parameters of "): one for one in registry.formats() if one.name.startswith("parameters of ")
 }
 
 
@@ -65,9 +63,7 @@ def test_every_parameter_that_a_release_lacks_is_in_the_table(release, role_type
         assert "command" in listed, HOW_TO_ADD
         return
     added = paths(type_lines.describe(PARAMETERS[role_type].type)) - paths(frozen["lines"]) - REJECTED
-    assert not [path for path in added if not any(f"{path}.".startswith(f"{one}.") for one in listed)], (
-        HOW_TO_ADD
-    )
+    assert not [path for path in added if not any(f"{path}.".startswith(f"{one}.") for one in listed)], HOW_TO_ADD
 
 
 def test_a_row_with_a_pattern_applies_only_to_matching_values(monkeypatch):

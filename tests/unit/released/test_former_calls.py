@@ -41,9 +41,7 @@ def test_check_options_takes_a_request():
         check_options(change(keep=-1))
     with pytest.raises(errors.UsageError):
         check_options(
-            request.ChangeRequest(
-                source=base.Source(), options=stages.Options(urgent=True), prepare_only=True
-            )
+            request.ChangeRequest(source=base.Source(), options=stages.Options(urgent=True), prepare_only=True)
         )
 
 
@@ -64,9 +62,7 @@ def test_on_server_counts_the_replicas_of_one_server():
 
 def test_the_obstacles_of_standby_changes_take_two_documents():
     obstacles = released("config.changes.standby_changes:obstacles")
-    apart, joined = map(
-        expansion.expand, (branches.document(), branches.document(change=branches.with_standby))
-    )
+    apart, joined = map(expansion.expand, (branches.document(), branches.document(change=branches.with_standby)))
     assert [obstacle.rule for obstacle in obstacles(apart, joined)] == ["D14"]
     assert list(obstacles(joined, joined)) == []
 
@@ -88,9 +84,7 @@ async def test_turns_and_delays_describe_the_waiting_rollout():
     chain = await waiting_chain()
     turns = await released("mic.rollout.windows:turns")(chain.ctx, chain.record)
     assert turns["a1"] != turns["a2"]
-    assert await released("mic.rollout.turns:delays")(
-        chain.ctx, chain.ctx.state, chain.target.restart_policy
-    ) == (
+    assert await released("mic.rollout.turns:delays")(chain.ctx, chain.ctx.state, chain.target.restart_policy) == (
         (),
         (),
     )
@@ -105,9 +99,7 @@ async def test_the_lines_of_a_plan_name_the_waiting_servers():
     assert opening.endswith("a1, a2, d1, d2; b1, b2 (offline, on reconnecting)")
     _, carried, others = released(f"{module}:urgent")(ctx, servers)
     assert ("(new shop): a1; b1" in carried, "4 other servers" in others) == (True, True)
-    now, later = released(f"{module}:next_restarts")(
-        ctx, {"a": [WINDOW], "b": [""]}, document, is_staged=False
-    )
+    now, later = released(f"{module}:next_restarts")(ctx, {"a": [WINDOW], "b": [""]}, document, is_staged=False)
     assert (now, later.endswith("22:00 Europe/Berlin: a")) == ("next restart now: b", True)
     assert WINDOW in released("mic.rollout.strategy:describe")(ctx, chain.record, document)
     assert released(f"{module}:waiting_for_windows")(ctx, [chain.agents["a1"].ack.digest]) == []

@@ -40,9 +40,7 @@ class Row(typing.NamedTuple):
     first: int
     new: int = 0
 """
-TRANSLATED = (
-    "function gone coroutine Plain Plain.method Plain.gone Plain.of_class Plain.static Data Row Struct"
-)
+TRANSLATED = "function gone coroutine Plain Plain.method Plain.gone Plain.of_class Plain.static Data Row Struct"
 CALLS = {
     "function": lambda module: module.function,
     "method": lambda module: module.Plain().method,

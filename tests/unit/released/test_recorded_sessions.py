@@ -1,4 +1,6 @@
-"""The recorded sessions detect each way in which a release broke scripts and programs, and the manual names each one."""
+"""The recorded sessions detect each way in which a release broke scripts and programs, and the manual names
+each one.
+"""
 
 import itertools
 import re
@@ -58,12 +60,8 @@ def test_every_difference_between_0_2_and_0_3_is_a_correction_or_a_row_of_the_mo
             upgrade_notes.corrected(releases.V0_2, releases.V0_2.read(name)), releases.V0_3.read(name)
         )
     ]
-    assert [
-        line for line in found if not any(re.match(steps, line) for steps in upgrade_notes.MODE_0_2)
-    ] == []
-    assert [
-        steps for steps in upgrade_notes.MODE_0_2 if not any(re.match(steps, line) for line in found)
-    ] == []
+    assert [line for line in found if not any(re.match(steps, line) for steps in upgrade_notes.MODE_0_2)] == []
+    assert [steps for steps in upgrade_notes.MODE_0_2 if not any(re.match(steps, line) for line in found)] == []
 
 
 @pytest.mark.parametrize("name", ["session", "states"])

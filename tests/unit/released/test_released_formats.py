@@ -77,7 +77,7 @@ def test_released_bytes_with_a_random_part_decode(release: releases.Release, nam
     assert encodings.DECODED[name](bytes.fromhex(RELEASED[release]["random"][name]))
 
 
-# --- the registry is complete ---------------------------------------------------------------------------------------------
+# --- the registry is complete -----------------------------------------------------------------------------------------
 
 
 def modules() -> Iterator[types.ModuleType]:
@@ -129,20 +129,11 @@ def serialised(module: types.ModuleType) -> Iterator[type]:
 
 def test_every_type_with_a_codec_is_in_the_registry() -> None:
     known: set[type] = set()
-    others = [
-        one
-        for table in (registry.PARTIAL_READERS, registry.NOT_STORED)
-        for row in table.values()
-        for one in row
-    ]
+    others = [one for table in (registry.PARTIAL_READERS, registry.NOT_STORED) for row in table.values() for one in row]
     for type_ in (*(one.type for one in FORMATS.values()), *others):
         structs(inspect.type_info(type_), known)
     missing = set()
     for module in modules():
         found = {one for type_ in decoded(module) for one in structs(inspect.type_info(type_), set())}
-        missing |= {
-            f"{one.__module__}.{one.__qualname__}"
-            for one in (*found, *serialised(module))
-            if one not in known
-        }
+        missing |= {f"{one.__module__}.{one.__qualname__}" for one in (*found, *serialised(module)) if one not in known}
     assert not missing, "name each of them in tests/released/registry.py"

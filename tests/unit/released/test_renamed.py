@@ -13,9 +13,7 @@ from coordinator._former import loader
 from coordinator.cli import session
 from tests.released import python_names, releases, signatures
 
-RELEASED = sorted(
-    {name for release in releases.WITH_INTERNAL_NAMES for name in python_names.modules(release)}
-)
+RELEASED = sorted({name for release in releases.WITH_INTERNAL_NAMES for name in python_names.modules(release)})
 
 
 def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
@@ -103,15 +101,11 @@ def test_no_table_repeats_a_section_or_an_entry(table):
 def test_every_line_of_the_table_leads_to_a_module():
     root = pathlib.Path(__file__).parents[3]
     assert [
-        new
-        for new in loader.moved_modules().values()
-        if not (root / new.replace(".", "/")).with_suffix(".py").exists()
+        new for new in loader.moved_modules().values() if not (root / new.replace(".", "/")).with_suffix(".py").exists()
     ] == []
 
 
-@pytest.mark.parametrize(
-    "old", ["coordinator.tiers.requests", "nodeagent.servershell.crew", "coordinator.cli.client"]
-)
+@pytest.mark.parametrize("old", ["coordinator.tiers.requests", "nodeagent.servershell.crew", "coordinator.cli.client"])
 def test_an_old_name_is_the_present_module_and_says_so(old):
     sys.modules.pop(old, None)
     with pytest.warns(DeprecationWarning, match=loader.moved_modules()[old]):

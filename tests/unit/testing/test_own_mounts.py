@@ -17,8 +17,6 @@ os.kill(os.getpid(), signal.SIGKILL)
 @pytest.mark.root
 def test_a_killed_run_leaves_nothing_mounted(tmp_path):
     root = pathlib.Path(__file__).parents[3]
-    run = subprocess.run(
-        [sys.executable, "-c", MOUNT_AND_DIE, tmp_path], cwd=root, capture_output=True, check=False
-    )
+    run = subprocess.run([sys.executable, "-c", MOUNT_AND_DIE, tmp_path], cwd=root, capture_output=True, check=False)
     assert run.stdout == b"True\n"
     assert not tmp_path.is_mount()

@@ -167,9 +167,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         if application
         else f"tiercast diff {active.version.revision} {before} --full"
     )
-    if (
-        choice.allow_removals is None and not console.mode
-    ):  # a revision that already ran has no forgotten file
+    if choice.allow_removals is None and not console.mode:  # a revision that already ran has no forgotten file
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed = None
     if not choice.yes and not choice.dry_run:
@@ -205,9 +203,7 @@ def _find_rollback_target(
     answer = client.call(api_client.Ask(path=path)).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
     if active is None:
-        raise errors.NotFoundError(
-            "no revision is active", hint="run `tiercast history` to list the revisions"
-        )
+        raise errors.NotFoundError("no revision is active", hint="run `tiercast history` to list the revisions")
     if application:
         ask = api_client.Ask(path=waiting.for_application(path, application))
         answer = client.call(ask).as_(base.HistoryView)
@@ -238,11 +234,7 @@ def _describe_target(
     numbers = {one.version.revision: releases.number_of(one) for one in releases.one_per_release(revisions)}
     line = f"revision {numbers.get(before, before)} ({outcomes.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
-    same = {
-        revision.version.revision: "the same document"
-        for revision in good
-        if revision.digest == active.digest
-    }
+    same = {revision.version.revision: "the same document" for revision in good if revision.digest == active.digest}
     skipped = [
         f"{numbers[n]} ({reason})"
         for n, reason in (outcomes | same).items()

@@ -59,9 +59,7 @@ def _without_unknown_field(ask: api_client.Ask, refused: errors.TiercastError) -
 
 def _has_explicit_timeout() -> bool:
     """Return whether the user has set `--timeout`, which makes the command wait for maintenance windows too."""
-    return (
-        click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
-    )
+    return click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
 
 
 def _release_name(applied: base.Applied) -> str:
@@ -140,9 +138,7 @@ class ChangeSubmitter:
         self._leaves_waiting = self._is_urgent or bool(request.get("skip_frozen"))
         if "to" not in request and rollout_options.has_only_keep(request):
             self._require_keep_support(path, request, named)
-        if (
-            request.get("urgent") and self.undo == ChangeSubmitter.undo
-        ):  # a plain rollback would end every window
+        if request.get("urgent") and self.undo == ChangeSubmitter.undo:  # a plain rollback would end every window
             self.undo += " --urgent"
         return self._send_with_retries(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
@@ -150,9 +146,7 @@ class ChangeSubmitter:
 
     def _require_keep_support(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
         """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
-        ask = api_client.post(
-            path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16)
-        )
+        ask = api_client.post(path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16))
         response = msgspec.json.decode(self._send_with_retries(ask, named).body)
         applied = response.get("applied", response)  # the response for a secret contains that of its change
         if applied is not None and applied.get("forecast") is None:
@@ -174,9 +168,7 @@ class ChangeSubmitter:
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_releases(answer, applied)
         confirm_time = durations.format_duration(self._confirm_s)
-        self._console.message(
-            f"the change is reverted unless you run `tiercast rollout confirm` within {confirm_time}"
-        )
+        self._console.message(f"the change is reverted unless you run `tiercast rollout confirm` within {confirm_time}")
         code = self._wait_for_change(answer, applied)
         if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
             self._console.message("to keep the change, run `tiercast rollout confirm`")
@@ -188,9 +180,7 @@ class ChangeSubmitter:
         if is_active or self._choice.dry_run or self._whole != SINCE or not applied.left_out:
             return self._whole
         revision = applied.version.revision
-        with contextlib.suppress(
-            errors.TiercastError
-        ):  # the change has been made, so a hint must not fail it
+        with contextlib.suppress(errors.TiercastError):  # the change has been made, so a hint must not fail it
             ask = api_client.Ask(path=f"{api_client.CFG}/revisions?limit=5", patient=False)
             for one in self._client.call(ask).as_(base.HistoryView).revisions:
                 if one.version.revision == revision and one.parent:
@@ -206,9 +196,7 @@ class ChangeSubmitter:
         clock, codes = self._console.clock, set[int]()
         deadline, self._results = clock.monotonic() + self._choice.timeout, []
         for part in applied.parts:
-            self._choice = msgspec.structs.replace(
-                self._choice, timeout=max(1.0, deadline - clock.monotonic())
-            )
+            self._choice = msgspec.structs.replace(self._choice, timeout=max(1.0, deadline - clock.monotonic()))
             self._began = None
             codes.add(self._wait_for_change(answer, part))
             if exits.Exit.INTERRUPTED in codes:
@@ -296,9 +284,7 @@ class ChangeSubmitter:
             self._console, self._client, revision, any_kind=applied.auto_revert, applied=applied
         )
         try:
-            code, rollout = waiter.wait(
-                choice.timeout, for_window=_has_explicit_timeout(), level=choice.level
-            )
+            code, rollout = waiter.wait(choice.timeout, for_window=_has_explicit_timeout(), level=choice.level)
         except errors.ConflictError as replaced:
             if self._results is None:
                 raise
@@ -315,9 +301,7 @@ class ChangeSubmitter:
         if applied.unchanged:  # the command has joined a rollout that began earlier
             self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
         remaining_s = max(1.0, deadline - clock.monotonic())
-        return self._wait_for_rollout(
-            answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s
-        )
+        return self._wait_for_rollout(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
 
     def _report_unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Handle an apply that changed nothing, because the active revision already has the submitted document.
@@ -331,9 +315,7 @@ class ChangeSubmitter:
 
     def prepare(self, request: dict[str, Any], named: sources.DocumentRef) -> int:
         """Distribute the revision, and wait until the servers have checked it."""
-        ask = api_client.post(
-            f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16)
-        )
+        ask = api_client.post(f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16))
         answer = self._send_with_retries(ask, named)
         report = answer.as_(apitypes_prepare.Prepared)
         if report.plan_text and (self._choice.dry_run or self._choice.yes):
@@ -345,17 +327,13 @@ class ChangeSubmitter:
         if self._choice.dry_run:
             return self._report_not_prepared(answer, "dry run: nothing was changed")
         already = " already" if report.unchanged else ""
-        self._console.message(
-            f"revision {report.version.revision} is{already} prepared; no server runs it yet"
-        )
+        self._console.message(f"revision {report.version.revision} is{already} prepared; no server runs it yet")
         waiter = prepared.Waiter(self._console, self._client, answer, self._choice.form)
         return waiter.wait(self._choice.level, self._choice.timeout)
 
     def _report_not_prepared(self, answer: api_client.Answer, line: str) -> int:
         """Print the result of `apply --prepare` if the command did not prepare a revision, and return exit code 0."""
-        printing.print_structured(
-            self._console, self._choice.form, prepared.combined_json(answer.body, b"null")
-        )
+        printing.print_structured(self._console, self._choice.form, prepared.combined_json(answer.body, b"null"))
         self._console.message(line)
         return exits.Exit.OK
 
@@ -375,7 +353,10 @@ class ChangeSubmitter:
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in errors.TEMPORARY:
                     if api_client.unknown_field(error) is not None:
-                        error.hint = f"the coordinator runs an older version; omit the option that it does not know, or {api_client.OLDER}"
+                        error.hint = (
+                            "the coordinator runs an older version; omit the option that it does not know, or "
+                            f"{api_client.OLDER}"
+                        )
                     raise
                 if self._console.clock.monotonic() >= end:
                     raise lost from None
@@ -418,11 +399,7 @@ class ChangeSubmitter:
         """Print what to do next, and end with one sentence about the change unless all servers have converged."""
         view, option = waited.view, releases.app_option_text(self._applications)
         undo = "" if _is_reverted_automatically(applied) else self.undo + option
-        if (
-            view
-            and waited.exit is not exits.Exit.OK
-            and (next_steps := rollouts.next_steps_hint(view, undo, option))
-        ):
+        if view and waited.exit is not exits.Exit.OK and (next_steps := rollouts.next_steps_hint(view, undo, option)):
             self._console.message(f"  hint: {next_steps}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
@@ -486,7 +463,8 @@ class Rollback(ChangeSubmitter):
         if self.must_change:
             self._print(answer.body, b"null", f"unchanged: the last release of {self.must_change} stays")
             self._console.message(
-                f"  hint: if that release is staged, withdraw it with `tiercast rollback --app {self.must_change} --replace`"
+                "  hint: if that release is staged, withdraw it with `tiercast rollback --app "
+                f"{self.must_change} --replace`"
             )
             return exits.Exit.CONFLICT
         self.undo = ABORT

@@ -28,9 +28,7 @@ def confirm(revision: int | None, form: str) -> int:
     """
     console = session.current()
     body = msgspec.json.encode({"revision": revision or 0})
-    answer = console.client().call(
-        api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16))
-    )
+    answer = console.client().call(api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16)))
     printing.print_structured(console, form, answer.body)
     confirmation = answer.as_(stages.Trial)
     console.message(f"revision {confirmation.version.revision} was confirmed by {confirmation.by}")

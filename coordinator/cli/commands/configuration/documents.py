@@ -28,9 +28,7 @@ class ValidationOutput(msgspec.Struct, frozen=True):
     findings: tuple[config_findings.Finding, ...]
 
 
-@click.command(
-    epilog=options.examples("tiercast validate system/", "tiercast validate --app signs signs.yaml")
-)
+@click.command(epilog=options.examples("tiercast validate system/", "tiercast validate --app signs signs.yaml"))
 @FILES
 @options.application("Check this application's section together with the rest of the active document.")
 @options.system
@@ -130,9 +128,7 @@ def _upgrade_schema(document: model.Document) -> model.Document:
     """
     result = upgrade.to_source(document)
     compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
-    if compiled is None or not equivalence.same_system(
-        rollout_settings.for_older_servers(document), compiled
-    ):
+    if compiled is None or not equivalence.same_system(rollout_settings.for_older_servers(document), compiled):
         raise errors.RefusedError(
             "the document cannot be converted automatically without changing its meaning",
             hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",
@@ -144,16 +140,15 @@ def _format_document(document: model.Document, form: str) -> str:
     return document_text.yaml_text(document) if form == "yaml" else document_text.json_text(document)
 
 
-@click.command(
-    "compile", epilog=options.examples("tiercast compile chain.yaml", "tiercast compile system/ -o json")
-)
+@click.command("compile", epilog=options.examples("tiercast compile chain.yaml", "tiercast compile system/ -o json"))
 @FILES
 @options.system
 @printing.output_option("yaml", "json")
 def compile_(files: tuple[str, ...], form: str) -> int:
     """Print the flat document that the servers receive, with site templates, variables and defaults expanded.
 
-    The command validates the document first. It contacts the system only to look up defaults, and also works without one.
+    The command validates the document first. It contacts the system only to look up defaults, and also works without
+    one.
     """
     console = session.current()
     result = defaults.compile_traced(console, sources.read(files), console.catalogue()).reading
@@ -185,9 +180,7 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
     console = session.current()
     texts = sources.files(files)
     body = msgspec.json.encode({"files": texts, "message": message})
-    answer = console.client().call(
-        api_client.post(f"{api_client.CFG}/revisions", body, console.random.token(16))
-    )
+    answer = console.client().call(api_client.post(f"{api_client.CFG}/revisions", body, console.random.token(16)))
     uploaded = answer.as_(base.Uploaded)
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
@@ -196,8 +189,8 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
         console.say(uploaded.draft)
     else:
         console.say(
-            f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, {printing.format_size(uploaded.size_bytes)}, "
-            f"digest {printing.short_digest(uploaded.digest)}"
+            f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, "
+            f"{printing.format_size(uploaded.size_bytes)}, digest {printing.short_digest(uploaded.digest)}"
         )
     _report_upload(console, uploaded, {file.name: file.text for file in texts})
     return exits.Exit.OK if uploaded.valid else exits.Exit.INVALID
@@ -209,6 +202,4 @@ def _report_upload(console: session.Session, uploaded: base.Uploaded, texts: dic
     if uploaded.valid:
         console.message(f"to see what the draft would change, run `tiercast plan {uploaded.draft}`")
     else:
-        console.message(
-            f"{findings.summary(uploaded.findings)}; the draft was saved, but it cannot be applied"
-        )
+        console.message(f"{findings.summary(uploaded.findings)}; the draft was saved, but it cannot be applied")

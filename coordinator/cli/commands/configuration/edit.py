@@ -20,12 +20,12 @@ from coordinator.client import api_client
 from coordinator.config import model
 
 IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time
-_MUST_WAIT = "if your editor opens its own window, make it wait until the file is closed: VISUAL='code --wait' tiercast edit"
-
-
-@click.command(
-    epilog=options.examples("tiercast edit", "EDITOR='code --wait' tiercast edit -m 'more memory'")
+_MUST_WAIT = (
+    "if your editor opens its own window, make it wait until the file is closed: VISUAL='code --wait' tiercast edit"
 )
+
+
+@click.command(epilog=options.examples("tiercast edit", "EDITOR='code --wait' tiercast edit -m 'more memory'"))
 @rollout_options.given
 @options.wait
 @options.timeout

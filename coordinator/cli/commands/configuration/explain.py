@@ -18,9 +18,7 @@ from coordinator.support import redaction
 _COMMENT_COLUMN = 52
 
 
-@click.command(
-    epilog=options.examples("tiercast explain b002-shop1", "tiercast explain b002-shop1 chain.yaml")
-)
+@click.command(epilog=options.examples("tiercast explain b002-shop1", "tiercast explain b002-shop1 chain.yaml"))
 @click.argument("role", shell_complete=completion.roles)
 @click.argument("files", nargs=-1, metavar="[FILES]...")
 @options.system

@@ -30,9 +30,7 @@ def print_history(
             console.say("")
         _print_revision(console, client, item)
     if view.next:
-        console.message(
-            f"more: tiercast history{releases.app_option_text((application,))} --diff --before {view.next}"
-        )
+        console.message(f"more: tiercast history{releases.app_option_text((application,))} --diff --before {view.next}")
     return exits.Exit.OK
 
 
@@ -55,14 +53,10 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
 def _print_revision(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
     revision, state = view.version.revision, console.coloured(view.state)
     details = ", ".join(
-        part
-        for part in (releases.format_outcome(view), printing.format_time(view.issued), f"by {view.author}")
-        if part
+        part for part in (releases.format_outcome(view), printing.format_time(view.issued), f"by {view.author}") if part
     )
     message = f": {view.message}" if view.message else ""
-    console.say_coloured(
-        [f"revision {releases.number_of(view)}  {state}, {session.clean(details + message)}"]
-    )
+    console.say_coloured([f"revision {releases.number_of(view)}  {state}, {session.clean(details + message)}"])
     if not view.parent:
         console.say("the previous revision is no longer kept" if revision > 1 else "the first revision")
         return
@@ -75,6 +69,4 @@ def _difference(client: api_client.Client, revision: base.RevisionView) -> api_c
     old, new = base.Source(revision=revision.parent), base.Source(revision=revision.version.revision)
     body = msgspec.json.encode(views.Diff(old=old, new=new))
     headers = {"Content-Type": api_client.JSON}
-    return client.call(
-        api_client.Ask(method="POST", path=f"{api_client.CFG}/diff", body=body, headers=headers)
-    )
+    return client.call(api_client.Ask(method="POST", path=f"{api_client.CFG}/diff", body=body, headers=headers))

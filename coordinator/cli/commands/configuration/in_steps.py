@@ -32,7 +32,10 @@ options = shared_options.combine(
         callback=shared_options.split_entries,
         multiple=True,
         metavar="SERVER",
-        help="Do not wait for this offline server. The skipped server may need a new address to reconnect. Can be repeated.",
+        help=(
+            "Do not wait for this offline server. The skipped server may need a new address to "
+            "reconnect. Can be repeated."
+        ),
         shell_complete=completion.servers,
     ),
 )

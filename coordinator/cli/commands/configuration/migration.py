@@ -15,9 +15,7 @@ from coordinator.host import command_group, yes_option
     cls=command_group.Group,
     alone="show",
     invoke_without_command=True,
-    epilog=options.examples(
-        "tiercast migration", "tiercast migration show --watch", "tiercast migration cancel"
-    ),
+    epilog=options.examples("tiercast migration", "tiercast migration show --watch", "tiercast migration cancel"),
 )
 @click.pass_context
 def migration(context: click.Context) -> int | None:
@@ -44,9 +42,7 @@ def show(form: str, timeout: float, *, watch: bool) -> int:
     return exits.Exit.OK
 
 
-def _print_view(
-    console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView
-) -> None:
+def _print_view(console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
     structured = printing.format_structured(form, body)
     console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 

@@ -75,18 +75,14 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
         console.message(findings.lines(planned.findings, document_source.texts))
     plan_text.suggest_isolated_change(console, planned.forecast)
     if out:
-        plan_file.write(
-            out, plan_file.from_plan(planned, document_source, rollout_options.for_plan_file(rollout))
-        )
+        plan_file.write(out, plan_file.from_plan(planned, document_source, rollout_options.for_plan_file(rollout)))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
         line = f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.to_command_line(rollout)}"
         console.message(f"apply: tiercast apply {shlex.quote(out) if out else line}")
     return _exit_of(plan_file.verdict(planned), wanted.detailed_exitcode)
 
 
-def request_plan(
-    client: api_client.Client, named: sources.DocumentRef, fields: dict[str, Any]
-) -> api_client.Answer:
+def request_plan(client: api_client.Client, named: sources.DocumentRef, fields: dict[str, Any]) -> api_client.Answer:
     """Request a plan from the coordinator. The default stages are omitted for an older coordinator, which does
     not accept them.
     """
@@ -99,9 +95,7 @@ def request_plan(
     except errors.TiercastError as error:
         if not fields.get("stages_default") or api_client.code_of(error) != errors.UsageError.code:
             raise
-    return request_plan(
-        client, named, {key: fields[key] for key in fields.keys() - {"stages", "stages_default"}}
-    )
+    return request_plan(client, named, {key: fields[key] for key in fields.keys() - {"stages", "stages_default"}})
 
 
 def full_plan_command(source: tuple[str, ...], application: str = "") -> str:
@@ -130,18 +124,12 @@ def _plan_offline_files(
     wanted: _PrintOptions,
     application: str,
 ) -> int:
-    again = " ".join(
-        (full_plan_command(source, application), *(f"--offline {shlex.quote(word)}" for word in base))
-    )
-    verdict = plan_offline.show(
-        console, (base, source), wanted.form, "" if wanted.full else again, application
-    )
+    again = " ".join((full_plan_command(source, application), *(f"--offline {shlex.quote(word)}" for word in base)))
+    verdict = plan_offline.show(console, (base, source), wanted.form, "" if wanted.full else again, application)
     return _exit_of(verdict, wanted.detailed_exitcode)
 
 
-def send_document(
-    client: api_client.Client, ask: api_client.Ask, named: sources.DocumentRef
-) -> api_client.Answer:
+def send_document(client: api_client.Client, ask: api_client.Ask, named: sources.DocumentRef) -> api_client.Answer:
     """Send a request that contains a document. If the coordinator rejects the document, raise an error that quotes
     the offending source lines.
     """

@@ -43,25 +43,17 @@ def show(
         return reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
 
     target = (
-        _check_with_section(origin, source, application, check)
-        if application
-        else check(sources.read(tuple(source)))
+        _check_with_section(origin, source, application, check) if application else check(sources.read(tuple(source)))
     )
-    new = identities.carry_over_identities(
-        expansion.expand(old), expansion.expand(_require_valid_document(target))
-    )
+    new = identities.carry_over_identities(expansion.expand(old), expansion.expand(_require_valid_document(target)))
     new = equivalence.preserve_notation(old, new, target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.DocumentInUse(None, old)], new, catalogue, today=today)
-    migration = (
-        offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None
-    )
+    migration = offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None
     if migration is not None and migration.refusals:
         change_plan, migration = offline.update_refusals(change_plan, migration), None
     if zero_counts.has_candidates(change_plan.difference):
-        difference = zero_counts.for_display(
-            change_plan.difference, *map(_declared_templates, (origin, target))
-        )
+        difference = zero_counts.for_display(change_plan.difference, *map(_declared_templates, (origin, target)))
         change_plan = msgspec.structs.replace(change_plan, difference=difference)
     data = excerpt.encode_plan_json(change_plan, rendering.UNBOUNDED)
     if migration is not None:
@@ -108,9 +100,7 @@ def _check_with_section(
         raise application_sections.missing_section_error(name, application, declared)
     result = check([reading.Source(name, text.encode()) for name, text in combined])
     if not result.valid:
-        located = application_sections.relocate_findings(
-            result.findings, combined, active, given, (application,)
-        )
+        located = application_sections.relocate_findings(result.findings, combined, active, given, (application,))
         raise findings.InvalidError(located, dict(given))
     return result
 

@@ -147,9 +147,7 @@ class Waiter:
 def _format_counts(view: apitypes_prepare.PreparedView) -> str:
     total = sum(view.counts.values())
     others = ", ".join(
-        f"{count} {_STATES.get(state, state)}"
-        for state, count in view.counts.items()
-        if count and state != "held"
+        f"{count} {_STATES.get(state, state)}" for state, count in view.counts.items() if count and state != "held"
     )
     line = f"revision {view.version.revision} is prepared on {view.counts.get('held', 0)}/{total} servers"
     return f"{line}; {others}" if others else line
@@ -175,9 +173,7 @@ def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
 
 
 def _download_lines(view: apitypes_prepare.PreparedView) -> list[str]:
-    by_site = {
-        server.site: server.reason for server in view.servers if server.state == "coming" and server.reason
-    }
+    by_site = {server.site: server.reason for server in view.servers if server.state == "coming" and server.reason}
     return [f"{site}: {progress}" for site, progress in sorted(by_site.items())]
 
 

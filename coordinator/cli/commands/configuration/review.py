@@ -68,9 +68,7 @@ def fetch_plan(
     return plan.request_plan(client, named, {}).as_(base.Planned)
 
 
-def fetch_rollback_plan(
-    client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any]
-) -> base.Planned:
+def fetch_rollback_plan(client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
     """Return the coordinator's plan for a rollback, which ignores the stages and the windows of the document."""
     try:
         return plan.request_plan(client, named, {**rollout, "rollback": True}).as_(base.Planned)

@@ -80,17 +80,13 @@ def history(  # noqa: PLR0913 one argument for each option
         changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
         console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
-        if form != "wide" and (
-            renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]
-        ):
+        if form != "wide" and (renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]):
             console.message(
                 f"other changes have passed {wording.listing(renumbered)}; "
                 "`-o wide` lists the revision to use with `show`, `diff` and `rollback --to`"
             )
         if view.next:
-            console.message(
-                f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}"
-            )
+            console.message(f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}")
     return exits.Exit.OK
 
 
@@ -115,9 +111,7 @@ def _print_drafts(console: session.Session, form: str) -> int:
             )
             for draft in view.drafts
         ]
-        console.say_coloured(
-            printing.table(("DRAFT", "STATE", "SAVED", "AUTHOR", "DIGEST", "SIZE", "MESSAGE"), rows)
-        )
+        console.say_coloured(printing.table(("DRAFT", "STATE", "SAVED", "AUTHOR", "DIGEST", "SIZE", "MESSAGE"), rows))
     return exits.Exit.OK
 
 
@@ -159,9 +153,7 @@ def show(revision: str, form: str, *, document: bool) -> int:
     if structured is not None:
         console.say(structured)
     elif form == "name":
-        console.say(
-            view.draft.draft if view.draft else str(view.revision.version.revision) if view.revision else ""
-        )
+        console.say(view.draft.draft if view.draft else str(view.revision.version.revision) if view.revision else "")
     elif document:
         console.raw(notation.join_yaml_files([(file.name, file.text) for file in view.files]))
     elif view.draft is not None:

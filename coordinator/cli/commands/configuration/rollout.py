@@ -69,7 +69,8 @@ def _refers_to_current_rollout(console: session.Session, current: api_client.Ans
         return True
     if view.state in stages_text.IN_PROGRESS and (view.migration or view.outcome or view.confirmation):
         console.message(
-            f"warning: in a compatibility mode, this command ignores revision {view.version.revision} unless you add --any-kind"
+            f"warning: in a compatibility mode, this command ignores revision {view.version.revision} "
+            "unless you add --any-kind"
         )
     return False
 
@@ -127,23 +128,27 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         steer = click.option(
             "--now",
             is_flag=True,
-            help="Start the changes that wait for a maintenance window now, at every site that is not frozen. Stages still apply.",
+            help=(
+                "Start the changes that wait for a maintenance window now, at every site that is not "
+                "frozen. Stages still apply."
+            ),
         )(steer)
     if action == "skip":
         steer = options.selector_option(
             "--on",
             single=True,
             metavar="SERVER",
-            help="Let this server restart in its maintenance window, although too few other replicas at its site are ready.",
+            help=(
+                "Let this server restart in its maintenance window, although too few other replicas at "
+                "its site are ready."
+            ),
             shell_complete=completion.servers,
         )(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)
 
 
-def _send_action(
-    action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool
-) -> int:
+def _send_action(action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool) -> int:
     """Send an action for the current rollout, or for the release that `request` selects, and print the result."""
     console = session.current()
     client = console.client()
@@ -152,12 +157,7 @@ def _send_action(
         request["any_kind"] = True
     elif (current := stages_wait.of_any_kind(client)) is not None:
         request |= {"any_kind": True} if any_kind or _refers_to_current_rollout(console, current) else {}
-    elif (
-        (any_kind or not console.mode)
-        and action != "skip"
-        and not request["revision"]
-        and _is_migrating(client)
-    ):
+    elif (any_kind or not console.mode) and action != "skip" and not request["revision"] and _is_migrating(client):
         return migration.send_action("cancel" if action == "abort" else action, form)
     body, key = msgspec.json.encode(request), console.random.token(16)
     response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
@@ -194,7 +194,8 @@ def _warn_about_offline_sites(console: session.Session, response: api_client.Ans
     paused = (one for one in releases if one.state == apitypes_stages.PAUSED)
     if sites := wording.listing(sorted({site for one in paused for site in one.sites.offline})):
         console.message(
-            f"warning: the pause has not reached these offline sites, which may start a release that they have already received: {sites}"
+            "warning: the pause has not reached these offline sites, which may start a release that they have "
+            f"already received: {sites}"
         )
 
 
@@ -226,9 +227,7 @@ rollout.add_command(confirm.confirm)
     is_flag=True,
     help="Exit with 0 if converged, 5 if failed, 6 if running, or 7 if servers are offline.",
 )
-@click.option(
-    "-w", "--watch", is_flag=True, help="Print the progress until the servers have converged or failed."
-)
+@click.option("-w", "--watch", is_flag=True, help="Print the progress until the servers have converged or failed.")
 @_APPLICATION
 @options.system
 @printing.output_option("table", "json", "yaml", "name")
@@ -240,9 +239,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     console = session.current()
     client = console.client()
     response = (
-        _fetch_unfinished_rollout(client, application)
-        if which == "active" and (form == "table" or exit_code)
-        else None
+        _fetch_unfinished_rollout(client, application) if which == "active" and (form == "table" or exit_code) else None
     )
     if response is not None and form == "table":
         _print(console, response, form)
@@ -254,9 +251,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     if response is None or not exit_code or console.mode or code == exits.Exit.INTERRUPTED:
         return code
     view = response.as_(apitypes_stages.StagesView)
-    is_stepping = (
-        view.migration is not None or len(view.stages) > 1 or view.waiting_for not in {"", "confirmation"}
-    )
+    is_stepping = view.migration is not None or len(view.stages) > 1 or view.waiting_for not in {"", "confirmation"}
     return exits.worst({code, exits.of_staged_state(view.state)}) if is_stepping else code
 
 

@@ -21,22 +21,25 @@ _FLAGS: dict[str, tuple[str, dict[str, Any]]] = {
     "keep": ("--keep", {"type": click.IntRange(min=0), "metavar": "N",
              "help": "Keep N replicas of each template up while the others restart [default: 1]."}),
     "keep_per": ("--keep-per", {"type": click.Choice(["system", "site"]),
-                 "help": "Choose whether --keep counts replicas in the whole system or at each site. By default, N replicas "
-                         "stay up in the system and 1 at each site. With --by site, the default is N replicas at each site."}),
+                 "help": "Choose whether --keep counts replicas in the whole system or at each site. By default, N "
+                 "replicas stay up in the system and 1 at each site. With --by site, the default is N replicas at "
+                 "each site."}),
     "auto_revert": ("--auto-revert", {"is_flag": True, "help": "Revert the change automatically if a server fails."}),
     "confirm_s": ("--confirm", {"type": options.Duration(), "metavar": "TIME",
                   "help": "Revert the change unless `tiercast rollout confirm` is run within this time."}),
     "window": ("--window", {"metavar": "22:00-05:00",
                "help": "Apply the change at each site only during this daily period, in the site's local time."}),
     "at_once": ("--now", {"is_flag": True,
-                "help": "Start now at every site. Windows and default stages are ignored, replicas restart together, and "
-                        "the same applications' changes that wait for a window start too."}),
+                "help": "Start now at every site. Windows and default stages are ignored, replicas restart together, "
+                "and the same applications' changes that wait for a window start too."}),
     "replace": ("--replace", {"is_flag": True, "help": "End the rollout in progress and make this change instead."}),
     "urgent": ("--urgent", {"is_flag": True,
                "help": "Start now, only where this change applies. Replicas restart in turn, other servers keep "
                        "waiting for their windows, and a rollout in progress continues."}),
     "skip_frozen": ("--skip-frozen", {"is_flag": True,
-                    "help": "Change the other sites although a site is frozen. The frozen site follows after the thaw."}),
+                    "help": (
+                        "Change the other sites although a site is frozen. The frozen site follows after the thaw."
+                    )}),
 }
 """The flag and the settings of each option, by its field in `apitypes.stages.Options`. `--stages` is defined apart,
 because its value is parsed and can come from the environment.
@@ -51,9 +54,7 @@ def option(field: str, help_text: str = "") -> Callable[[Any], Any]:
 
 
 replace = option("replace")
-_shared = options.combine(
-    *(option(field) for field in _FLAGS if field not in {"urgent", "at_once", "replace"})
-)
+_shared = options.combine(*(option(field) for field in _FLAGS if field not in {"urgent", "at_once", "replace"}))
 # fmt: off
 given = options.combine(
     option("urgent"),
@@ -88,9 +89,7 @@ def pop_request_fields(
     Only the options that were given are sent, because an older coordinator rejects fields that it does not know.
     """
     given_values = {name: values.pop(name) for name in _FLAGS}
-    request = {
-        name: value for name, value in given_values.items() if value is not None and value is not False
-    }
+    request = {name: value for name, value in given_values.items() if value is not None and value is not False}
     if application := values.pop("application", ""):
         request["application"] = application
     stages = values.pop("stages")
@@ -133,9 +132,7 @@ def has_only_keep(request: dict[str, Any]) -> bool:
 def extract_from_request(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options of an apply or rollback request."""
     return {
-        name: value
-        for name, value in request.items()
-        if name in {"stages", "stages_default", "application", *_FLAGS}
+        name: value for name, value in request.items() if name in {"stages", "stages_default", "application", *_FLAGS}
     }
 
 

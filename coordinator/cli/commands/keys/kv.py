@@ -30,9 +30,7 @@ from coordinator.client import api_client, key_requests
 from coordinator.host import command_group, yes_option
 from coordinator.support import decoding, redaction, wording
 
-_PREFIX = click.option(
-    "--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it."
-)
+_PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
 
 
@@ -114,9 +112,7 @@ def get(  # noqa: PLR0913 one for each option
     elif form == "name" or keys_only:
         kv_listing.print_names(console, noted())
     elif form == "value" or (form == "plain" and not prefix):
-        kv_listing.print_values(
-            console, noted(), alone=form == "value" and not prefix and not console.compatible
-        )
+        kv_listing.print_values(console, noted(), alone=form == "value" and not prefix and not console.compatible)
     else:
         kv_listing.print_table(console, noted())
     kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
@@ -242,9 +238,7 @@ def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: flo
         )
     if socket is not None:
         if prefix:
-            raise errors.UsageError(
-                "--prefix cannot be used with --local", hint="delete one reported key at a time"
-            )
+            raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")
         return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
     if wait_s is not None:
         raise errors.UsageError("--wait requires --local")
@@ -361,30 +355,20 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket:
     try:
         for event, printed in events:
             if not program:
-                console.say(
-                    _format_event(event) if form == "plain" else msgspec.json.encode(printed).decode()
-                )
-            elif code := kv_programs.run_command_for_event(
-                console, program, event, structured=form == "json"
-            ):
+                console.say(_format_event(event) if form == "plain" else msgspec.json.encode(printed).decode())
+            elif code := kv_programs.run_command_for_event(console, program, event, structured=form == "json"):
                 again = f"; use --rev {event.item.mod_revision} to process this change again"
-                console.message(
-                    f"the command exited with code {code}{again if socket is None and not initial else ''}"
-                )
+                console.message(f"the command exited with code {code}{again if socket is None and not initial else ''}")
                 return code
     except KeyboardInterrupt:
         pass
     return exits.Exit.INTERRUPTED
 
 
-def _current_and_later_events(
-    console: session.Session, key: str, *, prefix: bool
-) -> Iterator[apitypes_kv.Event]:
+def _current_and_later_events(console: session.Session, key: str, *, prefix: bool) -> Iterator[apitypes_kv.Event]:
     """Yield a `put` for each current key, and then every change after the revision at which the keys were read."""
     query = {"key": key, "prefix": prefix}
-    pages = kv_requests.retry(
-        console, lambda: [page for page, _ in key_requests.pages(console.client(), query)]
-    )
+    pages = kv_requests.retry(console, lambda: [page for page, _ in key_requests.pages(console.client(), query)])
     yield from (apitypes_kv.Event(type="put", item=item) for page in pages for item in page.items)
     yield from _events(console, key, pages[0].revision + 1, prefix=prefix, reread=True)
 
@@ -398,16 +382,12 @@ def _events(
     for report in kv_requests.watch_changes(console, key, revision, prefix=prefix):
         yield from report.events
         if report.reset:
-            console.message(
-                f"changes before revision {report.revision} are no longer stored; read the keys again"
-            )
+            console.message(f"changes before revision {report.revision} are no longer stored; read the keys again")
             if reread:
                 yield from _current(console, key, report.revision, prefix=prefix)
 
 
-def _current(
-    console: session.Session, key: str, revision: int, *, prefix: bool
-) -> tuple[apitypes_kv.Event, ...]:
+def _current(console: session.Session, key: str, revision: int, *, prefix: bool) -> tuple[apitypes_kv.Event, ...]:
     """Return the current values of the watched keys as `put` events, for a watch that has missed changes. If the
     watch is for a single key that no longer exists, return a `delete` event.
     """
@@ -421,9 +401,7 @@ def _current(
 
 def _format_event(event: apitypes_kv.Event) -> str:
     head = f"{event.item.mod_revision}  {event.type:<6}  {wording.escape_line_breaks(event.item.name)}"
-    return (
-        head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
-    )
+    return head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
 
 
 @kv.command()
@@ -514,8 +492,6 @@ def list_leases(form: str) -> int:
     elif form == "name":
         console.say("\n".join(str(item.lease) for item in leases))
     else:
-        rows = [
-            (str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in leases
-        ]
+        rows = [(str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in leases]
         console.say_coloured(printing.table(("LEASE", "TTL", "LEFT", "HOLDER"), rows))
     return exits.Exit.OK

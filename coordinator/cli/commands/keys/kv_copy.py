@@ -22,9 +22,7 @@ from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
 from coordinator.support import decoding, redaction, wording
 
-FILE_BYTES: Final = (
-    6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS
-)  # JSON writes a control character as six bytes
+FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
@@ -169,9 +167,7 @@ def _parse_line(line: str, number: int) -> ImportEntry:
             hint="use the format that `tiercast kv export` writes",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
-        raise errors.UsageError(
-            f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)"
-        )
+        raise errors.UsageError(f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)")
     return ImportEntry(key, value)
 
 
@@ -223,14 +219,10 @@ def _without_server_keys(console: session.Session, pairs: Sequence[ImportEntry])
 
     usage = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
     matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
-    prefixes = [
-        matcher.matching_prefix(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs
-    ]
+    prefixes = [matcher.matching_prefix(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs]
     if skipped := [prefix for prefix in prefixes if prefix]:
         listed = wording.listing([upward_keys.format_key(prefix) for prefix in sorted(set(skipped))])
-        console.message(
-            f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}"
-        )
+        console.message(f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}")
     return [pair for pair, prefix in zip(pairs, prefixes, strict=True) if not prefix]
 
 
@@ -248,9 +240,7 @@ def _compare_with_store(
         for pair, response in zip(batch, answer.responses, strict=True):
             item = next(iter(response.items), None)
             if item is None and response.more:  # a response is limited to 4 MiB
-                request = key_requests.get(
-                    "keys", {"key": key_requests.to_base64(pair.key), "encoding": "base64"}
-                )
+                request = key_requests.get("keys", {"key": key_requests.to_base64(pair.key), "encoding": "base64"})
                 item = next(iter(console.client().call(request).as_(apitypes_kv.Ranged).items), None)
             if item is None:
                 fresh.append(pair)
@@ -265,9 +255,7 @@ def _write(console: session.Session, batch: Sequence[ImportEntry], before: int) 
     message.
     """
     request = {
-        "compare": [
-            {"key": key_requests.to_base64(pair.key), "target": "mod", "number": pair.found} for pair in batch
-        ],
+        "compare": [{"key": key_requests.to_base64(pair.key), "target": "mod", "number": pair.found} for pair in batch],
         "success": [
             {
                 "op": "put",

@@ -47,7 +47,9 @@ def _row(item: kv.Item) -> tuple[str, ...]:
 
 
 def print_structured(console: session.Session, pages: Pages, form: str) -> None:
-    """Print all pages as one JSON or YAML object. The last item is held back, because its ending depends on what follows."""
+    """Print all pages as one JSON or YAML object. The last item is held back, because its ending depends on what
+    follows.
+    """
     head: dict[str, Any] = {}
     tail: dict[str, Any] = {}
     reporters: dict[str, kv.Reporter] = {}
@@ -73,9 +75,7 @@ def _format_list_fragment(
     form: str, head: dict[str, Any], items: list[object], tail: dict[str, Any] | None, *, is_open: bool
 ) -> str:
     """Format some items. If `is_open`, the list has already begun. Without a `tail`, it continues."""
-    text = (
-        printing.format_structured(form, msgspec.json.encode({**head, "items": items, **(tail or {})})) or ""
-    )
+    text = printing.format_structured(form, msgspec.json.encode({**head, "items": items, **(tail or {})})) or ""
     if is_open:
         text = text.partition("[\n" if form == "json" else "\n")[2]
     if tail is None and form == "json":

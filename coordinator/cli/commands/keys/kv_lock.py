@@ -146,7 +146,9 @@ class _KillTimer:
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="Set the lock's time to live. If this process is killed, the lock stays taken for that long. The minimum is 5s.",
+    help=(
+        "Set the lock's time to live. If this process is killed, the lock stays taken for that long. The minimum is 5s."
+    ),
 )
 @click.option(
     "--timeout",
@@ -201,9 +203,7 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
             if announced != blocker:
                 console.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
                 announced = blocker
-            left_s = min(
-                lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic()
-            )
+            left_s = min(lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic())
             if left_s <= 0:
                 raise errors.TimedOutError(
                     f"{key} is still locked after the timeout",

@@ -1,4 +1,6 @@
-"""Defines the commands for the keys that servers write: `kv send`, `kv take`, and `--local` for `kv put` and `kv del`."""
+"""Defines the commands for the keys that servers write: `kv send`, `kv take`, and `--local` for `kv put`
+and `kv del`.
+"""
 
 import contextlib
 import os
@@ -20,9 +22,7 @@ from coordinator.support import wording
 
 def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:
     """Return the argument VALUE, or standard input if it is omitted or `-`. Raises `TooLargeError`."""
-    data = (
-        console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
-    )
+    data = console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
     if len(data) > max_bytes:
         raise errors.TooLargeError(f"the value is too large (limit {max_bytes} bytes)")
     return data
@@ -30,9 +30,7 @@ def read_value(console: session.Session, value: str | None, max_bytes: int) -> b
 
 def write(socket: str, kind: str, key: str, value: bytes, wait_s: float | None, form: str) -> int:
     """Write to the local server, print the result, and return the exit code."""
-    return _print_write_result(
-        local_socket.write(socket, kind, key, value, wait_s or 0.0), kind, wait_s, form
-    )
+    return _print_write_result(local_socket.write(socket, kind, key, value, wait_s or 0.0), kind, wait_s, form)
 
 
 def _print_write_result(written: kv.LocalWrite, kind: str, wait_s: float | None, form: str) -> int:
@@ -45,7 +43,8 @@ def _print_write_result(written: kv.LocalWrite, kind: str, wait_s: float | None,
     if wait_s is None or written.committed:
         return exits.Exit.OK
     console.message(
-        "the coordinator has not confirmed the write in time; the server has stored it and keeps trying to deliver it, so do not repeat it"
+        "the coordinator has not confirmed the write in time; the server has stored it and keeps trying to deliver "
+        "it, so do not repeat it"
     )
     return exits.Exit.TIMED_OUT
 
@@ -75,7 +74,9 @@ def warn_of_offline_reporters(console: session.Session, reporters: Sequence[kv.R
     "--retry",
     "retry_s",
     type=options.Duration(),
-    help="Wait this long for the server agent, even if it is stopped. By default, only a restarting agent is waited for.",
+    help=(
+        "Wait this long for the server agent, even if it is stopped. By default, only a restarting agent is waited for."
+    ),
 )
 @kv_published.local_write_options
 @kv_published.wait_options
@@ -100,40 +101,43 @@ def send(  # noqa: PLR0913 the options of the command
     the exit code is 8.
     """
     if socket is None:
-        raise errors.UsageError(
-            "only a server can send entries", hint="run the command on the server, with --local"
-        )
+        raise errors.UsageError("only a server can send entries", hint="run the command on the server, with --local")
     data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
     return _print_write_result(
         local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id, retry_s), "send", wait_s, form
     )
 
 
-@click.command(
-    cls=kv_programs.ProgramRequiredCommand, epilog=options.examples("tiercast kv take sales/ -- ./book.sh")
-)
+@click.command(cls=kv_programs.ProgramRequiredCommand, epilog=options.examples("tiercast kv take sales/ -- ./book.sh"))
 @click.argument("prefix")
 @click.option("--follow", "-f", is_flag=True, help="Keep waiting for new entries until you press Ctrl-C.")
 @click.option(
     "--keep-going",
     "-k",
     is_flag=True,
-    help="If COMMAND fails, hold only that server's outbox, and continue with the others. With --follow, the entry is tried again later.",
+    help=(
+        "If COMMAND fails, hold only that server's outbox, and continue with the others. With --follow, the entry is "
+        "tried again later."
+    ),
 )
 @click.option(
     "--ttl",
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="If this process is killed, COMMAND and its descendants are killed too, and its entry stays claimed for this long. The minimum is 5s.",
+    help=(
+        "If this process is killed, COMMAND and its descendants are killed too, and its entry stays claimed for this "
+        "long. The minimum is 5s."
+    ),
 )
 @options.system
 def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> int:
     """Run COMMAND for each outbox entry under PREFIX, and remove the entry.
 
     COMMAND receives the entry on standard input, and its environment contains TIERCAST_ENTRY_ID and TIERCAST_KEY. The
-    entry is removed after COMMAND has exited with code 0. Otherwise the entry stays and becomes a problem, and `tiercast kv
-    take` exits with the exit code of COMMAND: immediately or, with --keep-going, at the end. After a crash or a restore, an entry may be delivered again with the same ID.
+    entry is removed after COMMAND has exited with code 0. Otherwise the entry stays and becomes a problem, and
+    `tiercast kv take` exits with the exit code of COMMAND: immediately or, with --keep-going, at the end. After a crash
+    or a restore, an entry may be delivered again with the same ID.
 
     Several consumers can run at the same time. Each server's entries are processed one at a time and in order. If the
     claim on an entry cannot be renewed, COMMAND is stopped before another consumer gets the entry, and the exit code
@@ -163,9 +167,7 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
                 consumer.fail(taken.item.name, f"the command exited with code {code}")
                 console.message(f"the command exited with code {code}, so {name} was not removed")
                 if not keep_going:
-                    console.message(
-                        "to hold only this server's outbox and continue with the others, give --keep-going"
-                    )
+                    console.message("to hold only this server's outbox and continue with the others, give --keep-going")
                     return code
                 first_code = first_code or code
     finally:
@@ -183,11 +185,7 @@ def _shut_down_consumer(console: session.Session, consumer: taking.Consumer, lea
 
 
 def _summarise(console: session.Session, consumer: taking.Consumer, count: int) -> None:
-    waiting = (
-        f"; {consumer.backlog:,} more wait on servers that cannot deliver them now"
-        if consumer.backlog
-        else ""
-    )
+    waiting = f"; {consumer.backlog:,} more wait on servers that cannot deliver them now" if consumer.backlog else ""
     console.message(f"took {wording.count(count, 'entry', 'entries')}{waiting}")
     if consumer.offline:
         console.message(f"these servers are offline, and may hold more: {wording.listing(consumer.offline)}")

@@ -93,9 +93,7 @@ def exit_on_signals() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _signal_handler(
-    handler: Callable[[int, FrameType | None], None], *numbers: signal.Signals
-) -> Iterator[None]:
+def _signal_handler(handler: Callable[[int, FrameType | None], None], *numbers: signal.Signals) -> Iterator[None]:
     before = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield

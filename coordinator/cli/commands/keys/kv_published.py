@@ -32,9 +32,7 @@ def local_options(command: Callable[..., int]) -> Callable[..., int]:
 
 def local_write_options(command: Callable[..., int]) -> Callable[..., int]:
     """Like `local_options`, for a command that writes."""
-    return _with_socket(
-        command, "Write to the local server, which delivers the change to the coordinator.", "Write to"
-    )
+    return _with_socket(command, "Write to the local server, which delivers the change to the coordinator.", "Write to")
 
 
 def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Callable[..., int]:
@@ -68,7 +66,10 @@ def wait_options(command: Callable[..., int]) -> Callable[..., int]:
         "--wait",
         "waits",
         is_flag=True,
-        help="Wait until every reachable server has stored a published key or, with --local, until the coordinator has committed the write.",
+        help=(
+            "Wait until every reachable server has stored a published key or, with --local, until the coordinator has "
+            "committed the write."
+        ),
     )
     @click.option(
         "--timeout",
@@ -102,16 +103,17 @@ def read_local_page(
     keys = local_socket.read_published_keys(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
         session.current().message(describe_stale_copy(keys))
-    items = tuple(
-        msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
-    )
+    items = tuple(msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit])
     ranged = kv.Ranged(revision=keys.revision, items=items, more=len(items) < len(keys.items))
     return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | {"items": items, "more": ranged.more})
 
 
 def describe_stale_copy(keys: kv.LocalKeys) -> str:
     age = durations.format_duration(keys.age_s)
-    return f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {age} ago"
+    return (
+        f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to "
+        f"be current {age} ago"
+    )
 
 
 def watch_local_events(
@@ -142,9 +144,7 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
     """
     current = {key_requests.key_bytes(event.item): event for event in reset.events}
     deleted = (
-        kv.Event(
-            type="delete", item=kv.Item(key=item.key, encoding=item.encoding, mod_revision=reset.revision)
-        )
+        kv.Event(type="delete", item=kv.Item(key=item.key, encoding=item.encoding, mod_revision=reset.revision))
         for key, item in known.items()
         if key not in current
     )

@@ -56,13 +56,9 @@ def render(
         raise errors.UsageError(f"FILE must be the path of a file, not {str(file)!r}")
     check_arguments = () if check is None else _split_check(check)
     if check is not None and renderer.FILE not in check:
-        console.message(
-            f"warning: the check does not contain {renderer.FILE}, so it cannot see the new content"
-        )
+        console.message(f"warning: the check does not contain {renderer.FILE}, so it cannot see the new content")
     source = sources.Coordinator(console) if socket is None else sources.Local(console, socket)
-    job = renderer.Renderer(
-        console, source, renderer.Options(template, file, check_arguments, kv_programs.program())
-    )
+    job = renderer.Renderer(console, source, renderer.Options(template, file, check_arguments, kv_programs.program()))
     try:
         with kv_programs.exit_on_signals():
             if watch:

@@ -22,9 +22,7 @@ def post(console: session.Session, path: str, parameters: dict[str, Any] | None 
     return console.client().call(ask)
 
 
-def watch_changes(
-    console: session.Session, key: str, revision: int, *, prefix: bool
-) -> Iterator[apitypes_kv.Watched]:
+def watch_changes(console: session.Session, key: str, revision: int, *, prefix: bool) -> Iterator[apitypes_kv.Watched]:
     """Yield batches of key changes until the user interrupts the command. If the coordinator restarts, the watch
     resumes without missing a change.
     """

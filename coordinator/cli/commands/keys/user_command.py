@@ -83,9 +83,7 @@ class UserCommand:
             self._terminated |= members
         # Parents come first, so that a script does not start its next step when the current step exits.
         for member in sorted(members, key=lambda member: (member.start_ticks, member.pid)):
-            with contextlib.suppress(
-                PermissionError
-            ):  # a process of another user, such as sudo, is only waited for
+            with contextlib.suppress(PermissionError):  # a process of another user, such as sudo, is only waited for
                 process_tree.send(member, number)
 
     def _members(self, *, daemons: bool = True) -> set[effects.ProcessId]:
@@ -107,9 +105,9 @@ def start(
     is_tied: bool = False,
     mark: int = 0,
 ) -> Iterator[UserCommand]:
-    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from `watchdog.kill_marked_on_death`,
-    and extends that to its descendants. Raises `UsageError` if the command
-    cannot be started.
+    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from
+    `watchdog.kill_marked_on_death`, and extends that to its descendants. Raises `UsageError` if the command cannot be
+    started.
     """
     other_children = _children()
     process_tree.set_subreaper()
@@ -124,10 +122,7 @@ def start(
 
 def _children() -> frozenset[int]:
     own = os.getpid()
-    return (
-        frozenset(stat.pid for stat in procfs.processes() if stat.parent == own)
-        | process_tree.exited_children()
-    )
+    return frozenset(stat.pid for stat in procfs.processes() if stat.parent == own) | process_tree.exited_children()
 
 
 def spawn(

@@ -18,7 +18,9 @@ _RLIMIT_LOCKS = 10  # see getrlimit(2); the module `resource` has no name for it
 
 @contextlib.contextmanager
 def kill_marked_on_death() -> Iterator[int]:
-    """Yield a value for `mark_process`. If this process dies within the block, all processes with that mark are killed."""
+    """Yield a value for `mark_process`. If this process dies within the block, all processes with that mark
+    are killed.
+    """
     value = 2**62 + int.from_bytes(os.urandom(7))
     with subprocess.Popen(  # noqa: S603 this file
         (sys.executable, "-I", "-S", __file__, str(value)),

@@ -83,9 +83,7 @@ def _parse_role_path(text: str) -> tuple[str, str] | None:
 def _target(destination: str, name: str) -> pathlib.Path:
     target = pathlib.Path(destination)
     if destination in {"", "-"} or (destination.endswith("/") and not os.path.isdir(target)):  # noqa: PTH112 never raises
-        raise errors.UsageError(
-            f"the destination {destination[:80]!r} must be a file or an existing directory"
-        )
+        raise errors.UsageError(f"the destination {destination[:80]!r} must be a file or an existing directory")
     if os.path.isdir(target):  # noqa: PTH112 as above
         target /= name if name not in {"", ".."} else "state"
     if os.path.exists(target) and not os.path.isfile(target):  # noqa: PTH110, PTH113 as above
@@ -160,9 +158,7 @@ class ResumableDownload:
         api, offset = sessions.Sessions(self._console, self._client), max(0, self._size - OVERLAP_BYTES)
         self._file.seek(offset)
         overlap = self._file.read()
-        view = self._progress.open(
-            api, "open", msgspec.structs.replace(self._request, id=api.id, offset=offset)
-        )
+        view = self._progress.open(api, "open", msgspec.structs.replace(self._request, id=api.id, offset=offset))
         try:
             while view.state == exec_messages.RUNNING:
                 (view,) = api.read({view.server: offset})

@@ -30,17 +30,43 @@ from coordinator.support import wording
     ),
 )
 @click.argument("command", nargs=-1, required=True, metavar="-- COMMAND [ARGUMENT]...")
+@click.option("-t", "--tty", is_flag=True, help="Connect this terminal to the command. Select exactly one server.")
 @click.option(
-    "-t", "--tty", is_flag=True, help="Connect this terminal to the command. Select exactly one server."
+    "-i", "--stdin", is_flag=True, help="Forward standard input to the command, and keep its standard error separate."
 )
-@click.option("-i", "--stdin", is_flag=True, help="Forward standard input to the command, and keep its standard error separate.")  # fmt: skip
-@click.option("--raw", is_flag=True, help="Print only the command's output, and keep its standard error separate. Select exactly one server.")  # fmt: skip
-@click.option("--as", "role", default="", metavar="ROLE", help="Run the command on the role's server, with the role's user, directory and environment. With --site, a short name is enough. For a container, the command runs on the host.")  # fmt: skip
-@click.option("--at-once", type=click.IntRange(min=1), metavar="N",
-              help=f"Run the command on at most this many servers at a time [default: {limits.EXEC_AT_ONCE}, or 1 with --stop-on-failure].")  # fmt: skip
-@click.option("--stop-on-failure", is_flag=True, help="Do not start the command on further servers after it has failed on one.")  # fmt: skip
-@click.option("--timeout", type=options.Duration(), metavar="DURATION",
-              help="Stop the command on a server after this time [default: 5m, or 8h with -t, --raw, or -i on one server].")  # fmt: skip
+@click.option(
+    "--raw",
+    is_flag=True,
+    help="Print only the command's output, and keep its standard error separate. Select exactly one server.",
+)
+@click.option(
+    "--as",
+    "role",
+    default="",
+    metavar="ROLE",
+    help=(
+        "Run the command on the role's server, with the role's user, directory and environment. With --site, a short "
+        "name is enough. For a container, the command runs on the host."
+    ),
+)
+@click.option(
+    "--at-once",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help=(
+        f"Run the command on at most this many servers at a time [default: {limits.EXEC_AT_ONCE}, or 1 with "
+        "--stop-on-failure]."
+    ),
+)
+@click.option(
+    "--stop-on-failure", is_flag=True, help="Do not start the command on further servers after it has failed on one."
+)
+@click.option(
+    "--timeout",
+    type=options.Duration(),
+    metavar="DURATION",
+    help="Stop the command on a server after this time [default: 5m, or 8h with -t, --raw, or -i on one server].",
+)
 @click.option("--dry-run", is_flag=True, help="List the selected servers without running the command.")
 @options.system
 @printing.output_option("table", "json")
@@ -78,9 +104,7 @@ def execute(  # noqa: PLR0913 one parameter per option
         raise _too_many_servers_error(targets, "--tty" if tty else "--raw")
     is_stream = len(targets) == 1 and (tty or raw or stdin)
     is_plain = form != "json" and bool(
-        is_stream
-        or (role and len(targets) == 1)
-        or [target.server for target in targets] == [selector.server]
+        is_stream or (role and len(targets) == 1) or [target.server for target in targets] == [selector.server]
     )
     request = remote.Start(
         id=api.id, servers=(), command=command, role=role, terminal=terminal.describe(console) if tty else None,
@@ -90,9 +114,7 @@ def execute(  # noqa: PLR0913 one parameter per option
     run = runs.Run(console, api, request, targets)
     if request.stdin:
         run.input = (
-            inputs.StreamedInput(api, console.stdin.fileno())
-            if is_stream
-            else inputs.SharedInput(api, console.stdin)
+            inputs.StreamedInput(api, console.stdin.fileno()) if is_stream else inputs.SharedInput(api, console.stdin)
         )
     elif not tty and inputs.is_redirected(console.stdin):
         console.message("warning: the command gets no standard input; add -i to forward it")
@@ -162,7 +184,8 @@ def _check_options(
         raise errors.UsageError("--tty cannot be combined with --raw, because a terminal changes the output")
     if timeout_s is not None and not 0 < timeout_s <= limits.EXEC_TIMEOUT_MAX_S:
         raise errors.UsageError(
-            f"invalid --timeout: {durations.format_duration(timeout_s)} (must be more than 0 and at most {durations.format_duration(limits.EXEC_TIMEOUT_MAX_S)})"
+            f"invalid --timeout: {durations.format_duration(timeout_s)} (must be more than 0 and at most "
+            f"{durations.format_duration(limits.EXEC_TIMEOUT_MAX_S)})"
         )
 
 

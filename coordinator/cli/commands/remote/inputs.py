@@ -49,7 +49,8 @@ class SharedInput:
             raise _read_error(error) from None
         if len(self._data) > limits.EXEC_SHARED_INPUT_BYTES:
             raise errors.TooLargeError(
-                f"the input is too large for several servers (limit {units.format_size(limits.EXEC_SHARED_INPUT_BYTES)})",
+                "the input is too large for several servers (limit "
+                f"{units.format_size(limits.EXEC_SHARED_INPUT_BYTES)})",
                 hint="select one server at a time, or upload the data as an artifact",
             )
         self._api, self.size_bytes = api, len(self._data)

@@ -35,9 +35,7 @@ _PORTS = re.compile(r"(?:([0-9]{0,5}):)?([0-9]{1,5})")
 
 @click.command(
     name="port-forward",
-    epilog=options.examples(
-        "tiercast port-forward b002-a 8080:8080", "tiercast port-forward b002-a :5432 9000:80"
-    ),
+    epilog=options.examples("tiercast port-forward b002-a 8080:8080", "tiercast port-forward b002-a :5432 9000:80"),
 )
 @click.argument("name", metavar="SERVER")
 @click.argument("ports", nargs=-1, required=True, metavar="[LOCAL:]PORT...")
@@ -68,9 +66,7 @@ def port_forward(*, name: str, ports: tuple[str, ...]) -> int:
 
 def _parse(text: str) -> tuple[int, int]:
     match = _PORTS.fullmatch(text)
-    local, port = (
-        (0, 0) if match is None else (int(match[2] if match[1] is None else match[1] or 0), int(match[2]))
-    )
+    local, port = (0, 0) if match is None else (int(match[2] if match[1] is None else match[1] or 0), int(match[2]))
     if not (local <= 65535 and 0 < port <= 65535):
         raise errors.UsageError(
             f"invalid ports {text[:40]!r}",
@@ -82,9 +78,7 @@ def _parse(text: str) -> tuple[int, int]:
 def _target(api: sessions.Sessions, server: str, ports: list[int]) -> remote.Target:
     targets = api.post("targets", remote.Select(server=server)).as_(remote.Targets).servers
     if len(targets) > 1:
-        raise errors.UsageError(
-            f"name exactly one server, not {wording.listing(one.server for one in targets)}"
-        )
+        raise errors.UsageError(f"name exactly one server, not {wording.listing(one.server for one in targets)}")
     (target,) = targets
     if unlisted := [str(port) for port in ports if port not in target.ports]:
         raise errors.NotAllowedError(
@@ -92,9 +86,7 @@ def _target(api: sessions.Sessions, server: str, ports: list[int]) -> remote.Tar
             hint=f"add it to the document, as in `exec: {{user: {target.user or 'support'}, ports: [{unlisted[0]}]}}`",
         )
     if not target.online:
-        raise errors.UnreachableError(
-            f"{target.server} is offline", hint="try again when the server is online"
-        )
+        raise errors.UnreachableError(f"{target.server} is offline", hint="try again when the server is online")
     return target
 
 
@@ -122,9 +114,7 @@ class Forwarder:
         """Accept connections until the permission is withdrawn, and then raise that error."""
         with self._api.keep_alive():
             while self._denial is None:
-                for listener in select.select(
-                    listeners if len(self._open) < CONNECTIONS else (), [], [], POLL_S
-                )[0]:
+                for listener in select.select(listeners if len(self._open) < CONNECTIONS else (), [], [], POLL_S)[0]:
                     with contextlib.suppress(ConnectionError):  # the client has given up already
                         connection, _ = listener.accept()
                         self._open.add(connection)
@@ -150,9 +140,7 @@ class Forwarder:
                 remote.Connect(id=api.id, server=self._server, port=port, number=number, half_close=True),
             )
             if view.state == exec_messages.FORBIDDEN:
-                self._denial = errors.NotAllowedError(
-                    f"cannot forward to {self._server}:{port}: {view.detail}"
-                )
+                self._denial = errors.NotAllowedError(f"cannot forward to {self._server}:{port}: {view.detail}")
             if view.state != exec_messages.SUCCEEDED or view.size:
                 problem = view.detail or (
                     f"the server is {view.state}" if view.state == exec_messages.OFFLINE else "it was cut"

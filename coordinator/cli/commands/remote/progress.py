@@ -40,7 +40,10 @@ class Progress:
         self._last_contact_at = self._console.clock.monotonic()
         if done_bytes < size_bytes:
             rate = self._rate.text(done_bytes, size_bytes, self._last_contact_at)
-            amount = f"{units.format_size(done_bytes)} of {units.format_size(size_bytes)} ({100 * done_bytes // size_bytes}%)"
+            amount = (
+                f"{units.format_size(done_bytes)} of {units.format_size(size_bytes)} "
+                f"({100 * done_bytes // size_bytes}%)"
+            )
             self._show(f"{amount}, {rate}" if rate else amount)
 
     def check_timeout(self, server: str, done_bytes: int) -> None:

@@ -111,9 +111,7 @@ def report(console: session.Session, results: Sequence[Result], form: str, *, is
     if all(result.state == NOT_STARTED for result in results):
         return
     if form == "json":
-        printing.print_structured(
-            console, form, msgspec.json.encode({"servers": list(map(_as_json, results))})
-        )
+        printing.print_structured(console, form, msgspec.json.encode({"servers": list(map(_as_json, results))}))
     elif is_plain:
         (result,) = results
         if result.is_truncated:
@@ -136,12 +134,8 @@ def _print_groups(console: session.Session, results: Sequence[Result]) -> None:
     """Print each distinct result once. The rarest come last, where they stay on the screen."""
     groups: dict[tuple[str, bytes, bytes, str], list[str]] = collections.defaultdict(list)
     for result in results:
-        groups[result.verdict, bytes(result.data), bytes(result.errors), result.truncation_notice].append(
-            result.server
-        )
-    for (verdict, data, errors, truncation), servers in sorted(
-        groups.items(), key=lambda group: -len(group[1])
-    ):
+        groups[result.verdict, bytes(result.data), bytes(result.errors), result.truncation_notice].append(result.server)
+    for (verdict, data, errors, truncation), servers in sorted(groups.items(), key=lambda group: -len(group[1])):
         count = f" ({wording.count(len(servers), 'server')})" if len(servers) > 1 else ""
         lines = (_text(data) + truncation).splitlines()
         heading = f"{', '.join(servers)}{count}: {' '.join(verdict.splitlines())}"
@@ -170,11 +164,7 @@ def _as_json(result: Result) -> dict[str, object]:
 def _json_output(key: str, data: bytearray) -> dict[str, str]:
     """Return output as text, and also as base64 if the text is not exact."""
     text = data.decode(errors="replace")
-    return (
-        {key: text}
-        if text.encode() == data
-        else {key: text, f"{key}_base64": base64.b64encode(data).decode()}
-    )
+    return {key: text} if text.encode() == data else {key: text, f"{key}_base64": base64.b64encode(data).decode()}
 
 
 def exit_code(results: Sequence[Result], *, is_exact: bool = False) -> exits.Exit:
@@ -190,8 +180,4 @@ def exit_code(results: Sequence[Result], *, is_exact: bool = False) -> exits.Exi
         exec_messages.OFFLINE: exits.Exit.ABSENT,
         exec_messages.SUCCEEDED: exits.Exit.OK,
     }
-    return (
-        exits.Exit.FAILED
-        if states - codes.keys()
-        else next(codes[state] for state in codes if state in states)
-    )
+    return exits.Exit.FAILED if states - codes.keys() else next(codes[state] for state in codes if state in states)

@@ -102,9 +102,7 @@ class Run:
             del self._offsets[view.server]
             result.state, result.last = view.state, view
             has_exited = view.exit_code is not None
-            result.has_unread_input = (
-                has_exited and self.input is not None and view.input_bytes < self.input.size_bytes
-            )
+            result.has_unread_input = has_exited and self.input is not None and view.input_bytes < self.input.size_bytes
             self._has_failed |= view.state not in {exec_messages.SUCCEEDED, exec_messages.OFFLINE}
         if self._show is not None:
             self._print(result, self._show, has_ended=has_ended)

@@ -33,9 +33,7 @@ class Sessions:
         """Return an object for the same sessions, for use in another thread."""
         return Sessions(self._console, self._client, self.id)
 
-    def post(
-        self, action: str, request: msgspec.Struct, timeout_s: float = api_client.ANSWER_S
-    ) -> api_client.Answer:
+    def post(self, action: str, request: msgspec.Struct, timeout_s: float = api_client.ANSWER_S) -> api_client.Answer:
         try:
             body = msgspec.json.encode(request)
         except UnicodeEncodeError:
@@ -64,14 +62,10 @@ class Sessions:
                 if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
                 if self._console.clock.monotonic() >= until:
-                    return tuple(
-                        remote.Session(one, exec_messages.UNKNOWN, detail=error.message) for one in offsets
-                    )
+                    return tuple(remote.Session(one, exec_messages.UNKNOWN, detail=error.message) for one in offsets)
             self._console.sleep(RETRY_S)
 
-    def send(
-        self, servers: Sequence[str], offset: int, data: bytes, *, last: bool
-    ) -> dict[str, remote.Accepted]:
+    def send(self, servers: Sequence[str], offset: int, data: bytes, *, last: bool) -> dict[str, remote.Accepted]:
         """Send input to sessions, and return how much each has accepted. During an outage, the result is empty."""
         request = remote.Send(id=self.id, servers=tuple(servers), offset=offset, data=data, last=last)
         try:

@@ -61,10 +61,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
     descriptor, size = console.stdin.fileno(), describe(console)
     sources, pending, offset, recent, pause_s = [descriptor], b"", 0, b"\r", POLL_S
     while not done.is_set():
-        if (
-            select.select(sources if len(pending) < _PENDING_BYTES else [], [], [], pause_s)[0]
-            and not done.is_set()
-        ):
+        if select.select(sources if len(pending) < _PENDING_BYTES else [], [], [], pause_s)[0] and not done.is_set():
             keys = _read_keystrokes(descriptor)
             sources, pending = sources if keys else [], pending + (keys or END_OF_INPUT)
             recent = recent[-len(LEAVE) :] + keys
@@ -74,9 +71,7 @@ def _forward(console: session.Session, api: sessions.Sessions, server: str, done
         pause_s, current = POLL_S, describe(console)
         if pending or current != size:
             data = pending[: limits.EXEC_INPUT_BYTES]
-            with contextlib.suppress(
-                errors.TiercastError
-            ):  # the keys are sent again; the main thread reports errors
+            with contextlib.suppress(errors.TiercastError):  # the keys are sent again; the main thread reports errors
                 request = remote.Input(id=api.id, server=server, offset=offset, data=data, terminal=current)
                 accepted = max(0, api.post("input", request).as_(remote.Typed).offset - offset)
                 pending, offset, size = pending[accepted:], offset + accepted, current

@@ -20,9 +20,7 @@ from coordinator.client import api_client
 from coordinator.support import exec_messages, redaction, units
 
 
-def upload(
-    console: session.Session, source: str, destination: tuple[str, str], on: str, timeout_s: float
-) -> None:
+def upload(console: session.Session, source: str, destination: tuple[str, str], on: str, timeout_s: float) -> None:
     """Copy a local file to a path of a role."""
     role, path = destination
     try:
@@ -41,17 +39,13 @@ def upload(
             view = Upload(console, request, file, timeout_s).perform()
     except OSError as error:
         raise errors.TiercastError(f"cannot read {source}: {redaction.reason(error)}") from None
-    console.message(
-        f"copied {source} to {role}:{view.detail} on {view.server} ({units.format_size(size_bytes)})"
-    )
+    console.message(f"copied {source} to {role}:{view.detail} on {view.server} ({units.format_size(size_bytes)})")
 
 
 class Upload:
     """Sends a file over as many sessions as it takes."""
 
-    def __init__(
-        self, console: session.Session, request: remote.Put, file: BinaryIO, timeout_s: float
-    ) -> None:
+    def __init__(self, console: session.Session, request: remote.Put, file: BinaryIO, timeout_s: float) -> None:
         self._console, self._client, self._request, self._file = console, console.client(), request, file
         self._progress = progress.Progress(console, request.name, timeout_s)
         self._done_bytes = 0
@@ -62,9 +56,7 @@ class Upload:
             if view.state == exec_messages.CHANGED:
                 raise self._file_changed_error()
             if view.state not in progress.INTERRUPTED or view.detail == exec_messages.TAKEN_OVER:
-                raise progress.unresumable_session_error(
-                    view, f"copy to {self._request.role}:{self._request.path} on"
-                )
+                raise progress.unresumable_session_error(view, f"copy to {self._request.role}:{self._request.path} on")
             self._progress.check_timeout(view.server, self._done_bytes)
             self._console.sleep(progress.RETRY_S)
         return view

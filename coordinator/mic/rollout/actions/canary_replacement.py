@@ -1,5 +1,5 @@
-"""Gives a new machine the place in a staged rollout of the canary that it replaces. The machine would otherwise start the
-active revision at a site that already runs the staged one.
+"""Gives a new machine the place in a staged rollout of the canary that it replaces. The machine would otherwise start
+the active revision at a site that already runs the staged one.
 """
 
 import msgspec
@@ -21,13 +21,9 @@ def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names
     if record is None or content.target is None or content.target.content.early is None:
         return {}
     revoked = [
-        content.admissions[one].content
-        for one in record.servers
-        if one not in targets and one in content.admissions
+        content.admissions[one].content for one in record.servers if one not in targets and one in content.admissions
     ]
-    revoked = [
-        one for one in revoked if one.state is objects.AdmissionState.EXPELLED and one.last_ran is not None
-    ]
+    revoked = [one for one in revoked if one.state is objects.AdmissionState.EXPELLED and one.last_ran is not None]
     current = membership.by_name(content) if revoked else {}
     return {
         old.server_id: new.server_id

@@ -66,7 +66,9 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
 
 
 def _release_undone_by_migration(ctx: context.RequestContext) -> tuple[str, Record] | None:
-    """Return the track and the record of an application's unfinished release whose undo the joint track has taken over."""
+    """Return the track and the record of an application's unfinished release whose undo the joint track has
+    taken over.
+    """
     state, undo = ctx.root.state, ctx.root.state.latest_rollout.record
     if undo is None or undo.migration is None or not undo.migration.back:
         return None
@@ -75,8 +77,9 @@ def _release_undone_by_migration(ctx: context.RequestContext) -> tuple[str, Reco
 
 
 async def end_release_undone_by_migration(ctx: context.RequestContext, caller: context.Caller) -> None:
-    """End an aborted release on its own track, once the joint track has begun to undo it. If the coordinator fails between
-    those two transactions, `reconcile` ends the release before it takes any other action. The caller must hold `write_lock`.
+    """End an aborted release on its own track, once the joint track has begun to undo it. If the coordinator fails
+    between those two transactions, `reconcile` ends the release before it takes any other action. The caller must hold
+    `write_lock`.
     """
     undo, found = ctx.root.state.latest_rollout.record, _release_undone_by_migration(ctx)
     if undo is None or found is None:
@@ -106,7 +109,9 @@ async def _end_shared_holds(ctx: context.RequestContext) -> None:
 
 
 async def _update_earlier_revisions(ctx: context.RequestContext) -> float | None:
-    """Let the earlier revisions in the target follow the servers' reports, and return the seconds until the next attempt."""
+    """Let the earlier revisions in the target follow the servers' reports, and return the seconds until the next
+    attempt.
+    """
     state = ctx.state
     if state.content.target is None or not ctx.settled:
         return None
@@ -186,9 +191,7 @@ async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:
                 case decide.Wait():
                     txn.save_owed(record)
                 case decide.Stop() | decide.Revert():
-                    await _stop_or_revert_owed(
-                        tracks.context_for_change(ctx, stored.applications), record, decision
-                    )
+                    await _stop_or_revert_owed(tracks.context_for_change(ctx, stored.applications), record, decision)
                     return
         txn.renew_hold_ranges()
         if txn.state is not txn.ctx.state:
@@ -243,13 +246,8 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         decision = decide.decide(record, observed, ctx.clock.monotonic())
         action = decision.step.action if isinstance(decision, decide.Migrate) else None
         if action is None:
-            if (
-                ctx.component(_RunningMigrationAction).migration == record.id
-                and record.state is State.RUNNING
-            ):
-                await _record_action_done(
-                    ctx, record
-                )  # the planner no longer proposes it, so it has finished
+            if ctx.component(_RunningMigrationAction).migration == record.id and record.state is State.RUNNING:
+                await _record_action_done(ctx, record)  # the planner no longer proposes it, so it has finished
             elif isinstance(decision, decide.Wait):
                 _publish_wait_reason(ctx, decision)
                 is_long = decision.code in {"operator", "window"} and not record.awaits_confirmation
@@ -260,9 +258,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
     return await _run_action(ctx, record.id, action)
 
 
-async def _record_already_failing(
-    ctx: context.RequestContext, record: Record, observed: decide.Observed
-) -> None:
+async def _record_already_failing(ctx: context.RequestContext, record: Record, observed: decide.Observed) -> None:
     """Store which roles are failing before the change starts, so that another coordinator knows them too."""
     txn = transaction.Transaction(ctx, None)
     txn.save(msgspec.structs.replace(record, already_failing=observed.already_failing))
@@ -327,9 +323,7 @@ async def _apply_decision(
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)
             txn.operations.append(await reverts.record_operation(ctx, record, reason))
-            return await engine.revert(
-                txn, record, reason, rollout_history.REVERTED if is_expired else engine.FAILED
-            )
+            return await engine.revert(txn, record, reason, rollout_history.REVERTED if is_expired else engine.FAILED)
         case decide.Migrate(step):
             assert ctx.state.latest_rollout.documents is not None
             txn.caller = context.Caller(AUTHOR, "", base.Verb.APPLY, "")
@@ -380,9 +374,7 @@ async def _record_action_done(ctx: context.RequestContext, record: Record) -> No
 
 def _publish_action_wait(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:
     gates = (kinds.Precondition(action.text, closed=status),)
-    _publish_wait_reason(
-        ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates)
-    )
+    _publish_wait_reason(ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates))
 
 
 def _publish_wait_reason(ctx: context.RequestContext, wait: decide.Wait) -> bool:

@@ -64,9 +64,7 @@ async def begin_migration_step(
     migration = record.migration
     assert migration is not None
     assert step.plan is not None
-    document = await document_source.prepare_generated(
-        txn.ctx, step.document, documents.texts_of(step.document)
-    )
+    document = await document_source.prepare_generated(txn.ctx, step.document, documents.texts_of(step.document))
     number = migration.done + 1
     direction = f" back to revision {record.base.revision}" if migration.back else ""
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)
@@ -85,9 +83,7 @@ def release(txn: transaction.Transaction, record: Record, early: objects.EarlySe
     noted, policy = _record_offline_servers(txn, record), record.policy
     offline = noted.released_offline[len(record.released_offline) :]
     if offline and policy.keep and not policy.window:  # the coordinator cannot release these one by one
-        in_turn = objects.RestartConditions(
-            "", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced
-        )
+        in_turn = objects.RestartConditions("", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced)
         _add_pending(txn, objects.PendingChange(record.version.revision, in_turn), offline)
     return noted
 
@@ -99,9 +95,7 @@ def _add_pending(
     owing = frozenset(targets[server].name for server in servers if server in targets)
     owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
     others = (owed for owed in changes if owed.change != change)
-    txn.set_restart_policy(
-        conditions.with_changes(txn.state, (*others, pending.PendingChange(change, owing)))
-    )
+    txn.set_restart_policy(conditions.with_changes(txn.state, (*others, pending.PendingChange(change, owing))))
 
 
 def _withdraw(txn: transaction.Transaction, record: Record) -> None:
@@ -110,8 +104,7 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     canaries = [
         server
         for server in record.servers
-        if server in targets
-        and effective.is_reached_by_staged_rollout(txn.target, server, targets[server].site)
+        if server in targets and effective.is_reached_by_staged_rollout(txn.target, server, targets[server].site)
     ]
     txn.withdraw()
     remaining = (owed for owed in pending.changes_of(txn.ctx, txn.state) if owed.change.revision != revision)
@@ -165,12 +158,8 @@ async def protect_due_references(txn: transaction.Transaction) -> None:
     ctx, urgent = txn.ctx, objects.RestartConditions(kind=restarts.URGENT)
     for name, servers in sorted((await shared_windows.servers_due_to_switch(ctx)).items()):
         revision = tracks.context_for_track(ctx, name).state.last_change.revision
-        change = objects.PendingChange(
-            revision, urgent, application=name if len(ctx.applications) > 1 else ""
-        )
-        _add_pending(
-            txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers)
-        )
+        change = objects.PendingChange(revision, urgent, application=name if len(ctx.applications) > 1 else "")
+        _add_pending(txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers))
 
 
 async def _align_undone_calls(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
@@ -184,12 +173,8 @@ async def align_returning_calls(txn: transaction.Transaction, lost: model.Docume
     for (name, window), servers in sorted(needed.items()):
         changes = shared_windows.without_urgency(ctx, pending.changes_of(ctx, txn.state), name, servers)
         txn.set_restart_policy(conditions.with_changes(txn.state, changes))
-        change = objects.PendingChange(
-            txn.state.version.revision, objects.RestartConditions(window), application=name
-        )
-        _add_pending(
-            txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers)
-        )
+        change = objects.PendingChange(txn.state.version.revision, objects.RestartConditions(window), application=name)
+        _add_pending(txn, change, (one for one, entry in ctx.convergence.targets.items() if entry.name in servers))
 
 
 def _canary_may_run_revision(
@@ -230,13 +215,9 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
     return await _activate(txn, record, transaction.NewRevision(document, change_plan.difference, ""))
 
 
-async def _activate(
-    txn: transaction.Transaction, record: Record, revision: transaction.NewRevision
-) -> Record:
+async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.NewRevision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    txn.set_owed(
-        tuple(one for one in txn.state.latest_rollout.owed if not owed_releases.is_replaced_by(one, record))
-    )
+    txn.set_owed(tuple(one for one in txn.state.latest_rollout.owed if not owed_releases.is_replaced_by(one, record)))
     restart_policy = conditions.restart_policy_for_activation(txn.ctx, txn.state, change_of(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), restart_policy)
     await _align_undone_calls(txn, record.policy)
@@ -309,8 +290,8 @@ async def overtake_rollout(
     staged: document_source.Prepared | None,
     amendment: request.Amendment | None = None,
 ) -> Record:
-    """Activate a change that passes the rollout in progress. Return the record of that rollout, which continues where it
-    was.
+    """Activate a change that passes the rollout in progress. Return the record of that rollout, which continues where
+    it was.
 
     If the rollout's revision is active, the rollout continues with the change's revision. Otherwise it continues with a
     new revision of the document `staged`.
@@ -323,9 +304,7 @@ async def overtake_rollout(
     if amendment is not None:
         on_canaries = _changes_on_canaries(txn.ctx, record, amendment.difference, revision.difference)
         record = lost_canaries.reassign(txn.ctx, record, amendment.before, amendment.after)
-    await activate_without_rollout(
-        txn, revision, policy, staged=0 if staged is None else old, on_canaries=on_canaries
-    )
+    await activate_without_rollout(txn, revision, policy, staged=0 if staged is None else old, on_canaries=on_canaries)
     if restart_policy is not None:
         txn.change_restart_policy(hold=restart_policy.hold, exempt=restart_policy.exempt)
     if staged is None:
@@ -335,9 +314,7 @@ async def overtake_rollout(
     else:
         detail = txn.detail
         record = await _restage_with_new_revision(txn, record, staged, early)
-        txn.detail = (
-            f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
-        )
+        txn.detail = f"{detail} (the rollout of revision {old} continues as revision {record.version.revision})"
     if (hold := owed_releases.hold_for_passing_changes(txn.ctx, txn.state, record)) is not None:
         txn.change_restart_policy(hold=hold.union(owed_releases.required_hold(txn.ctx, txn.state)))
     return record
@@ -429,9 +406,7 @@ def bypass_windows(txn: transaction.Transaction) -> None:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
 
 
-def exempt_from_keep(
-    txn: transaction.Transaction, servers: tuple[names.ServerId, ...]
-) -> tuple[names.ServerId, ...]:
+def exempt_from_keep(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) -> tuple[names.ServerId, ...]:
     """Allow these servers to restart in their maintenance window even if fewer than `--keep` replicas stay up.
     Return all servers that now have this permission.
     """
@@ -449,9 +424,7 @@ def end_halted_releases(txn: transaction.Transaction, applications: Collection[s
     txn.set_owed(tuple(one for one in owed if not one.is_halted or one.has_other_applications(applications)))
 
 
-def supersede(
-    txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None
-) -> None:
+def supersede(txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None) -> None:
     """End the rollout in progress, because another change overrides it. `successor` is that change's document, or
     None if the change keeps the active document.
     """
@@ -487,9 +460,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, ABORTED)
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
-        document, change_plan = await undo_plans.plan_undo(
-            ctx, record, is_unconfirmed=unconfirmed is not None
-        )
+        document, change_plan = await undo_plans.plan_undo(ctx, record, is_unconfirmed=unconfirmed is not None)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             await undo_plans.check_freezes(ctx, document, change_plan)
         txn.source_note = await undo_plans.source_note(ctx, document, ctx.state.version.revision)
@@ -497,9 +468,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
             txn.record_outcome(record, outcome)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
         txn.record_outcome(record, outcome)
-        policy = _undo_policy(
-            ctx, record, document.document, is_overdue=_is_confirmation_overdue(txn, record)
-        )
+        policy = _undo_policy(ctx, record, document.document, is_overdue=_is_confirmation_overdue(txn, record))
         revision = transaction.NewRevision(
             document, change_plan.difference, undo_notes.revision_message(record, reason)
         )
@@ -526,9 +495,7 @@ async def _restore_waits(txn: transaction.Transaction, record: Record, undo: dif
         restored = withdrawn_changes.restore_conditions(ctx, txn.state, waiting)
         txn.set_restart_policy(conditions.with_changes(txn.state, restored))
     if txn.reverts_unconfirmed and txn.target.returns:
-        changes = returns.with_restored_waits(
-            ctx, pending.changes_of(ctx, txn.state), record.previous.revision
-        )
+        changes = returns.with_restored_waits(ctx, pending.changes_of(ctx, txn.state), record.previous.revision)
         txn.set_restart_policy(conditions.with_changes(txn.state, changes))
 
 
@@ -567,26 +534,18 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     )
     txn.record_outcome(record, outcome)
     txn.add_event(record, State.ABORTED, reason)
-    revision = transaction.NewRevision(
-        document, change_plan.difference, undo_notes.revision_message(record, reason)
-    )
-    txn.save(
-        await overtake_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged)
-    )
+    revision = transaction.NewRevision(document, change_plan.difference, undo_notes.revision_message(record, reason))
+    txn.save(await overtake_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged))
 
 
 def _reversed_migration_record(
     txn: transaction.Transaction, record: Record, return_steps: tuple[steps.Step, ...], total: int
 ) -> Record:
     """Return the record of an aborted migration that is about to return to its start."""
-    if (
-        return_steps
-    ):  # no server may start the aborted revision before the controller has taken the first step
+    if return_steps:  # no server may start the aborted revision before the controller has taken the first step
         txn.change_restart_policy(hold=objects.HeldServers(everyone=True))
     policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
-    record = msgspec.structs.replace(
-        record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None
-    )
+    record = msgspec.structs.replace(record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None)
     return rollout_record.with_migration(record, back=True, done=0, total=total, pause_after=0)
 
 
@@ -629,14 +588,10 @@ def _undo_policy(
         undone=policy_inputs.undone_keep(ctx, record.base.revision),
         implies_keep=policy_inputs.implies_keep(ctx, document, record.applications),
     )
-    return policies.resolve(
-        kind, stage_types.Options(), policy_inputs.settings(document, record.applications), facts
-    )
+    return policies.resolve(kind, stage_types.Options(), policy_inputs.settings(document, record.applications), facts)
 
 
-async def _revert_steps(
-    ctx: context.RequestContext, migration: rollout_record.Migration
-) -> tuple[steps.Step, ...]:
+async def _revert_steps(ctx: context.RequestContext, migration: rollout_record.Migration) -> tuple[steps.Step, ...]:
     documents = ctx.state.latest_rollout.documents
     assert documents is not None
     if migration.back:
@@ -658,7 +613,9 @@ async def plan_migration(
     is_abort: bool = False,
     start: model.Document | None = None,
 ) -> steps.MigrationPlan:
-    """Return the steps of a migration to `goal`, from the active document or from a `start` that is about to replace it."""
+    """Return the steps of a migration to `goal`, from the active document or from a `start` that is about to replace
+    it.
+    """
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
     observed = msgspec.structs.replace(observed, is_just_aborted=is_abort)
     if start is not None:
@@ -670,7 +627,5 @@ async def plan_migration(
         ctx,
         "way",
         inputs,
-        lambda: plan.run_in_thread_if_large(
-            ctx.state, steps.plan_migration, ctx.state.document, goal, observed
-        ),
+        lambda: plan.run_in_thread_if_large(ctx.state, steps.plan_migration, ctx.state.document, goal, observed),
     )

@@ -62,8 +62,7 @@ async def overwritten_untried(ctx: context.RequestContext, state: mic_state.Stat
             result.extend(
                 msgspec.structs.replace(entry, was_scheduled=False)
                 for entry in state.rollouts.values()
-                if record.is_contained_in(entry.version)
-                and tracks.affects_applications(entry, record.applications)
+                if record.is_contained_in(entry.version) and tracks.affects_applications(entry, record.applications)
             )
     return result
 

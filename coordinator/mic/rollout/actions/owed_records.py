@@ -38,18 +38,15 @@ def watch_passing_change(txn: transaction.Transaction, record: Record) -> None:
         txn.set_owed(owed_releases.append_release(state.latest_rollout.owed, owed))
 
 
-def continue_as_owed(
-    txn: transaction.Transaction, record: Record, applications: Collection[str] = ()
-) -> None:
-    """End an activated rollout in favour of a newer release of some `applications`. Until that release reaches them, the
-    servers that owe the older one keep its automatic revert, and a pause or a failure still holds them back. If other
-    applications take part in the rollout, the automatic revert also keeps watching the servers that have started it.
+def continue_as_owed(txn: transaction.Transaction, record: Record, applications: Collection[str] = ()) -> None:
+    """End an activated rollout in favour of a newer release of some `applications`. Until that release reaches them,
+    the servers that owe the older one keep its automatic revert, and a pause or a failure still holds them back. If
+    other applications take part in the rollout, the automatic revert also keeps watching the servers that have started
+    it.
     """
     done = rollout_record.with_state(record, State.DONE)
     txn.save(done)
-    is_watching = (
-        record.policy.auto_revert and not record.is_halted and record.has_other_applications(applications)
-    )
+    is_watching = record.policy.auto_revert and not record.is_halted and record.has_other_applications(applications)
     if is_watching and (watched := owed_releases.from_rollout(txn.ctx.convergence, done, record.servers)):
         others = tuple(one for one in txn.state.latest_rollout.owed if one.id != record.id)
         txn.set_owed(owed_releases.append_release(others, watched))

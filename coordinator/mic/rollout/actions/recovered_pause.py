@@ -62,13 +62,7 @@ def _is_held_without_rollout(ctx: context.RequestContext) -> bool:
 def _lacks_release(ctx: context.RequestContext) -> bool:
     """Return whether servers wait for an application's window, and the recovery was the application's last change."""
     latest, entry = ctx.state.latest_rollout, ctx.state.rollouts.get(ctx.state.rollout)
-    if (
-        not ctx.track
-        or latest.record
-        or latest.owed
-        or entry is None
-        or entry.author != recovered_limits.AUTHOR
-    ):
+    if not ctx.track or latest.record or latest.owed or entry is None or entry.author != recovered_limits.AUTHOR:
         return False
     joint, owed = _revisions_of_joint_track(ctx), pending.restarts_by_server(ctx).values()
     return any(one.conditions.period and not joint.issuperset(one.changes) for one in owed)
@@ -78,14 +72,12 @@ def _revisions_of_joint_track(ctx: context.RequestContext) -> set[int]:
     """Return the revisions that an application's track leaves to the joint track."""
     latest = ctx.root.state.latest_rollout
     records = (*latest.unfinished, latest.record) if ctx.track else ()
-    return {
-        one.own_revision for one in records if one and one.version.generation == ctx.state.version.generation
-    }
+    return {one.own_revision for one in records if one and one.version.generation == ctx.state.version.generation}
 
 
 def _joint_releases(ctx: context.RequestContext) -> dict[int, tuple[str, ...]]:
-    """Return the applications of each joint release that servers owe, oldest first. The backup may lack the release, and
-    later releases of an application may have absorbed its pending change, so either source suffices.
+    """Return the applications of each joint release that servers owe, oldest first. The backup may lack the release,
+    and later releases of an application may have absorbed its pending change, so either source suffices.
     """
     state, found = ctx.root.state, collections.defaultdict[int, set[str]](set)
     for owed in pending.changes_of(ctx.root, state):

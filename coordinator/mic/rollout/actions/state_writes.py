@@ -37,6 +37,4 @@ async def collect(
 
 def _last_write_per_key(operations: Iterable[commands.Operation]) -> Iterable[commands.Operation]:
     """Keep only the last write of each key. A transaction may prepare a revision and then activate it."""
-    return {
-        one.key if isinstance(one, commands.Put) else number: one for number, one in enumerate(operations)
-    }.values()
+    return {one.key if isinstance(one, commands.Put) else number: one for number, one in enumerate(operations)}.values()

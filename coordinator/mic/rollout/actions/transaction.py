@@ -69,9 +69,7 @@ class NewRevision(msgspec.Struct, frozen=True):
 class Transaction:
     """Collects the store writes of one rollout action, and the coordinator state that will result from them."""
 
-    def __init__(
-        self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
-    ) -> None:
+    def __init__(self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = "") -> None:
         """Start an empty transaction. `caller` is recorded in the audit log and is the author of new revisions."""
         self.ctx = tracks.context_for_track(ctx, ctx.track, ctx.applications)
         """The view of the track on which the transaction acts; see `request.tracks`."""
@@ -105,9 +103,7 @@ class Transaction:
     def remember(self, version: names.Version, digest: names.Digest) -> None:
         """Record the result of a request that prepares or withdraws a revision, so that a retry is recognised."""
         assert self.caller is not None
-        puts, self.state = idempotency.record_request(
-            self.state, self.caller, self.request_digest, version, digest
-        )
+        puts, self.state = idempotency.record_request(self.state, self.caller, self.request_digest, version, digest)
         self.operations += puts
 
     def _next_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
@@ -130,7 +126,9 @@ class Transaction:
         self._update(content=content)
 
     def unprotect_newer_sites(self, offered: mirror.Content) -> None:
-        """Send the target to the sites that have kept a newer one through a recovery (see `mic.recovery.newer_sites`)."""
+        """Send the target to the sites that have kept a newer one through a recovery (see
+        `mic.recovery.newer_sites`).
+        """
         assert offered.target is not None
         lost, current = offered.target.content, self.state
         recovered = objects.extend_recovered_serials(self.target.recovered, lost.serial)
@@ -183,8 +181,8 @@ class Transaction:
         self.set_owed(tuple(one for one in self.state.latest_rollout.owed if one.id != record.id))
 
     def renew_hold_ranges(self) -> None:
-        """Encode a large hold of the owed releases again, because its ranges may cover a server that has enrolled since.
-        The controller does that for a rollout in progress.
+        """Encode a large hold of the owed releases again, because its ranges may cover a server that has enrolled
+        since. The controller does that for a rollout in progress.
         """
         latest, restart_policy = self.state.latest_rollout, self.target.restart_policy
         if restart_policy is None or not restart_policy.hold.ranges or latest.in_progress is not None:
@@ -202,14 +200,10 @@ class Transaction:
 
     async def update_restart_delays(self) -> None:
         """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
-        is_joint = (
-            self.ctx.applications and self.ctx.track == tracks.JOINT
-        )  # see `_update_application_delays`
+        is_joint = self.ctx.applications and self.ctx.track == tracks.JOINT  # see `_update_application_delays`
         restart_policy = self.target.restart_policy
         if restart_policy is not None and restart_policy.pending and not is_joint:
-            self.set_restart_policy(
-                await restart_queue.update_restart_policy(self.ctx, self.state, restart_policy)
-            )
+            self.set_restart_policy(await restart_queue.update_restart_policy(self.ctx, self.state, restart_policy))
 
     def store_secrets(self, rotations: tuple[versions.VersionToRollOut, ...]) -> None:
         """Store new versions of secrets."""
@@ -252,13 +246,13 @@ class Transaction:
         self.sign_new_target(**{"prepared": pointer, "early": None, **changes})
         self._update(prepared=state.Prepared(record, body))
         self._hold_halted_release_servers()
-        self.detail = f"revision {record.revision} prepared{self._trace_id}: {record.message}".removesuffix(
-            ": "
-        )
+        self.detail = f"revision {record.revision} prepared{self._trace_id}: {record.message}".removesuffix(": ")
         return summary
 
     async def offer_urgent_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
-        """Offer an urgent fix to servers of 0.6.0 and before; see `urgent_fixes`. With the revision 0, end the offer."""
+        """Offer an urgent fix to servers of 0.6.0 and before; see `urgent_fixes`. With the revision 0, end
+        the offer.
+        """
         pointer = await self._serve_revision(revision) if revision else None
         early = pointer and objects.EarlyServers(servers=tuple(sorted(servers)))
         self.sign_new_target(prepared=pointer, early=early)
@@ -280,9 +274,7 @@ class Transaction:
         if returning != self.target.returns:
             self.sign_new_target(returns=returning)
         if (named := earlier_revisions.required(self.ctx, self.state)) != self.target.earlier_revisions:
-            for pointer in {one.pointer for one in named}.difference(
-                effective.earlier_revisions(self.target)
-            ):
+            for pointer in {one.pointer for one in named}.difference(effective.earlier_revisions(self.target)):
                 await self._serve_revision(pointer.revision)
             self.sign_new_target(earlier_revisions=named)
 
@@ -310,9 +302,7 @@ class Transaction:
             unconfirmed=unconfirmed,
             window=restart_policy,
         )
-        assigned_admissions = admissions.sign_all(
-            ctx, membership.updates_on_activation(before.content, expanded)
-        )
+        assigned_admissions = admissions.sign_all(ctx, membership.updates_on_activation(before.content, expanded))
         content = before.content.with_objects((signed, target, *assigned_admissions))
         self._rewrite_history(history_entries.superseded(ctx, self.state, concerned))
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
@@ -351,10 +341,7 @@ class Transaction:
         """Let the freezes and maintenance periods of renamed sites follow them to their new names."""
         if not any(one.site in sites for one in self.state.holds):
             return
-        in_use = {
-            entry.site
-            for entry in membership.target_servers(self.state.content, self.state.expanded).values()
-        }
+        in_use = {entry.site for entry in membership.target_servers(self.state.content, self.state.expanded).values()}
         moved = holds.rename_sites(self.state.holds, sites, in_use)
         self._update(holds=moved)
         self.sign_new_target(freezes=holds.freezes_for_target(moved, self.ctx.clock.wall()))
@@ -363,9 +350,7 @@ class Transaction:
         """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
         passes, servers revert to the revision that is active now. Return None if `seconds` is 0.
         """
-        active = objects.RevisionPointer(
-            self.state.version.revision, self.state.content.digest, len(self.state.body)
-        )
+        active = objects.RevisionPointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
         return objects.Unconfirmed(active, seconds, policy.keep, policy.keep_per) if seconds else None
 
     @property
@@ -412,18 +397,14 @@ class Transaction:
             *revision_changes.store_operations(record.revision, summary),
         )
         if not (await ctx.store.scan(keys.document_body_prefix(document.digest), limit=1)).items:
-            self.operations += chunks.chunk_write_operations(
-                keys.document_body_prefix(document.digest), document.body
-            )
+            self.operations += chunks.chunk_write_operations(keys.document_body_prefix(document.digest), document.body)
         if document.texts and prepared is None:
             self.operations += chunks.chunk_write_operations(
                 keys.document(record.revision), msgspec.msgpack.encode(document.texts)
             )
         return signed, summary
 
-    def _history_entry(
-        self, rollout: names.RolloutId, version: names.Version, digest: names.Digest
-    ) -> records.Rollout:
+    def _history_entry(self, rollout: names.RolloutId, version: names.Version, digest: names.Digest) -> records.Rollout:
         expanded = self.state.expanded
         return records.Rollout(
             rollout,
@@ -448,9 +429,7 @@ class Transaction:
         if rewritten := {entry.id: entry for entry in entries}:
             self._update(rollouts={**self.state.rollouts, **rewritten})
 
-    def record_outcome(
-        self, record: rollout_record.Record, outcome: str, *, is_replaced: bool = False
-    ) -> None:
+    def record_outcome(self, record: rollout_record.Record, outcome: str, *, is_replaced: bool = False) -> None:
         """Note in the history that the revision of a rollout was aborted, failed or reverted."""
         entry = next((item for item in self.state.rollouts.values() if item.version == record.version), None)
         if entry is None:
@@ -534,12 +513,8 @@ class Transaction:
         self.ctx, self.state = view.root, await write_back.merge_back_track(view, after)
         self.operations, self._second_schema = list(self.operations), dict(self._second_schema)
         self._documents, self._differences = dict(self._documents), dict(self._differences)
-        if write_back.changes_active_or_prepared(view, after) and write_back.other_tracks_staged_rollouts(
-            view
-        ):
-            own = self._documents.get(
-                after.prepared.record.digest if after.prepared else after.content.digest
-            )
+        if write_back.changes_active_or_prepared(view, after) and write_back.other_tracks_staged_rollouts(view):
+            own = self._documents.get(after.prepared.record.digest if after.prepared else after.content.digest)
             await self._prepare_shared_revision(
                 await composition.combined_staged_document(view, own, self.secrets), view.track
             )
@@ -562,9 +537,7 @@ class Transaction:
                 self.ctx, passed, (self.state.document, document.document), difference
             )
         self._update(prepared=None)
-        self._documents[document.digest] = (
-            document  # the revision gets a new number, even for the same document
-        )
+        self._documents[document.digest] = document  # the revision gets a new number, even for the same document
         signed, _ = await self._store(NewRevision(document, difference, write_back.message(staged.values())))
         prepared = state.Prepared(signed.content, document.body)
         renumbered = {
@@ -633,7 +606,9 @@ class Transaction:
             await self._write()
 
     async def preview(self) -> context.RequestContext:
-        """Return the context of the whole system as the commit would leave it. Raises what `commit` raises before it writes."""
+        """Return the context of the whole system as the commit would leave it. Raises what `commit` raises before it
+        writes.
+        """
         whole = copy.copy(self)
         await whole._complete()  # noqa: SLF001 the same class
         return track_context.PreviewContext(self.ctx.root, whole.state)

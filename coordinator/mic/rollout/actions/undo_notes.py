@@ -108,9 +108,7 @@ def _without_undone_revisions(
 def _unfinished_before(ctx: context.RequestContext, record: Record) -> list[int]:
     """Return the changes just before a rollout that were withdrawn or interrupted, and that its abort brings back."""
     earlier = (
-        one
-        for one in tracks.history_of_applications(ctx.state, record.applications)
-        if one.version <= record.previous
+        one for one in tracks.history_of_applications(ctx.state, record.applications) if one.version <= record.previous
     )
     unfinished = itertools.takewhile(
         lambda one: (
@@ -150,8 +148,7 @@ def add_rollback_note(
 def _repeats_revision(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     """Return whether a recovery has only issued a known revision again, in a new generation."""
     return any(
-        one.version < entry.version
-        and (one.version.revision, one.digest) == (entry.version.revision, entry.digest)
+        one.version < entry.version and (one.version.revision, one.digest) == (entry.version.revision, entry.digest)
         for one in ctx.state.rollouts.values()
     )
 
@@ -166,9 +163,7 @@ def revision_message(record: Record, reason: str) -> str:
 def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[int]:
     later = (number for number in ctx.state.records if revision < number <= ctx.state.version.revision)
     active = (number for number in later if not rollout_history.was_never_active(ctx, number))
-    return sorted(
-        (one for one in active if not rollout_history.was_withdrawn_by_recovery(ctx, one)), reverse=True
-    )
+    return sorted((one for one in active if not rollout_history.was_withdrawn_by_recovery(ctx, one)), reverse=True)
 
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:

@@ -33,16 +33,16 @@ async def plan_undo(
     if not (restored := record.previous.revision):
         raise errors.RefusedError(
             "the rollout cannot be aborted, because the recovery has lost the revision before it",
-            hint="run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`",
+            hint=(
+                "run `tiercast rollback`, apply a corrected document with `--replace`, or run `tiercast rollout resume`"
+            ),
         )
     document = await overtaking.document_undoing_rollout(ctx, record)
     if not is_unconfirmed:
         if (usable := plan.with_usable_address(ctx, document.document)) is not document.document:
             document = await document_source.prepare_generated(ctx, usable, ())
         if not can_migrate(ctx):
-            document = await plan.run_in_thread_if_large(
-                document, overtaking.with_former_site_names, ctx, document
-            )
+            document = await plan.run_in_thread_if_large(document, overtaking.with_former_site_names, ctx, document)
     return document, await plan.plan(ctx, document, restored=restored)
 
 
@@ -64,9 +64,7 @@ def can_migrate(ctx: context.RequestContext) -> bool:
     return not (ctx.track or write_back.other_tracks_staged_rollouts(ctx))
 
 
-def migration_error(
-    ctx: context.RequestContext, refusals: tuple[transition.Refusal, ...]
-) -> MigrationNeededError:
+def migration_error(ctx: context.RequestContext, refusals: tuple[transition.Refusal, ...]) -> MigrationNeededError:
     """Return the error for an undo that the track of `ctx` cannot perform as a migration."""
     hint = "an administrator can undo the release with a migration, by running `tiercast rollout abort`"
     others = other_rollouts(ctx)
@@ -100,11 +98,9 @@ async def alters_other_applications(ctx: context.RequestContext, record: Record)
     return len(own.roles) < len(undo.difference.roles)
 
 
-async def check_freezes(
-    ctx: context.RequestContext, document: document_source.Prepared, undo: transition.Plan
-) -> None:
-    """Raise `RefusedError` if a freeze forbids the undo of a release whose rollout has ended. The undo does not affect a
-    frozen server that has never started the release.
+async def check_freezes(ctx: context.RequestContext, document: document_source.Prepared, undo: transition.Plan) -> None:
+    """Raise `RefusedError` if a freeze forbids the undo of a release whose rollout has ended. The undo does not affect
+    a frozen server that has never started the release.
     """
     frozen, roles = freezes.frozen_sites(ctx), undo.difference.roles
     places = {one.role: one.locations for one in roles} if frozen else {}

@@ -151,8 +151,7 @@ def runs_lost_document(side: Side) -> bool:
     if version is None or version.generation == state.version.generation or stored_revision(side):
         return False
     is_pruned = any(
-        one.generation == version.generation and one.revision > version.revision
-        for one in state.records.values()
+        one.generation == version.generation and one.revision > version.revision for one in state.records.values()
     )
     return not is_pruned and _offered_document(side) is None
 
@@ -175,12 +174,8 @@ async def may_lack_value(call: Call, side: Side) -> bool:
     version, restart = pending.last_version(ctx, side.server), pending.restart_of(ctx, side.server)
     running = version.revision if version else restart.changes[0] - 1 if restart else 0
     stored = sorted(ctx.state.records)
-    before = next(
-        (one for one in stored[::-1] if one <= running and not rollout_history.was_never_active(ctx, one)), 0
-    )
-    after = next(
-        (one for one in stored if one > running and not rollout_history.was_never_active(ctx, one)), before
-    )
+    before = next((one for one in stored[::-1] if one <= running and not rollout_history.was_never_active(ctx, one)), 0)
+    after = next((one for one in stored if one > running and not rollout_history.was_never_active(ctx, one)), before)
     return {await value_in_revision(call, one) for one in (before, after)} != {call.value}
 
 

@@ -52,9 +52,7 @@ class Change(msgspec.Struct, frozen=True):
 
 def restart_kind_of(policy: Policy) -> str:
     """Return how a change with this policy treats the windows of earlier changes; see `protocol.restarts`."""
-    return policy.kind or (
-        restarts.PLANNED if policy.window or policy.respects_windows else restarts.IMMEDIATE
-    )
+    return policy.kind or (restarts.PLANNED if policy.window or policy.respects_windows else restarts.IMMEDIATE)
 
 
 def opens_all_windows(policy: Policy) -> bool:
@@ -91,9 +89,7 @@ def restart_policy_for_activation(
 def _update_per_application(
     ctx: context.RequestContext,
     changes: Sequence[pending.PendingChange],
-    update: Callable[
-        [context.RequestContext, Sequence[pending.PendingChange]], Sequence[pending.PendingChange]
-    ],
+    update: Callable[[context.RequestContext, Sequence[pending.PendingChange]], Sequence[pending.PendingChange]],
 ) -> Sequence[pending.PendingChange]:
     """Update the pending changes of each application of a joint change separately."""
     if len(ctx.applications) <= 1:
@@ -104,11 +100,7 @@ def _update_per_application(
         for name in own.applications
         for owed in update(
             own,
-            [
-                pending.copy_for_application(one, "")
-                for one in changes
-                if one.change.application in {"", name}
-            ],
+            [pending.copy_for_application(one, "") for one in changes if one.change.application in {"", name}],
         )
     ]
 
@@ -125,22 +117,16 @@ def _changes_after_activation(
         staged = next((one.staged.version.revision for one in own_tracks if one and one.staged), staged)
     elif (joint := ctx.root.state.latest_rollout.staged) is not None:  # an undo passes a joint one
         staged = staged or joint.version.revision
-    in_flight = (
-        index for index, owed in enumerate(listed) if owed.change.revision in {change.revision, staged}
-    )
+    in_flight = (index for index, owed in enumerate(listed) if owed.change.revision in {change.revision, staged})
     # The entries after a staged rollout are urgent changes that passed it.
     split = next(in_flight, len(listed))
     earlier = pending.compact_changes(pending.carry_over(ctx, listed[:split]))
-    later = pending.drop_started(
-        ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
-    )
+    later = pending.drop_started(ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision])
     if opens_all_windows(change.policy) and _may_end_application_waits(ctx, change):
         earlier = tuple(without_windows(earlier, forced=change.policy.forced))
     application, documents = "".join(ctx.applications), (state.document, change.document)
     earlier, later = (
-        pending.inline_removed_windows(
-            ctx, pending.with_edited_window(part, application, *documents), *documents
-        )
+        pending.inline_removed_windows(ctx, pending.with_edited_window(part, application, *documents), *documents)
         for part in (earlier, later)
     )
     own = _pending_entries(ctx, change, (*earlier, *later), is_active=True)
@@ -155,32 +141,23 @@ def _with_fix_before_stage(
     passing: Sequence[pending.PendingChange],
     staged: int,
 ) -> Sequence[pending.PendingChange]:
-    """Keep an urgent change from overriding the window of the `staged` revision on the servers that have yet to get that
-    revision. Such a server starts the urgent change alone, even if it learns of both at once.
+    """Keep an urgent change from overriding the window of the `staged` revision on the servers that have yet to get
+    that revision. Such a server starts the urgent change alone, even if it learns of both at once.
     """
-    urgent = {
-        one for owed in passing if restarts.overrides_halt(owed.change.conditions) for one in owed.servers
-    }
+    urgent = {one for owed in passing if restarts.overrides_halt(owed.change.conditions) for one in owed.servers}
     of_stage = [owed for owed in changes if owed.change.revision == staged and owed.change.conditions.period]
     waiting = urgent.intersection(one for owed in of_stage for one in owed.servers)
     if not waiting:
         return changes
     assert ctx.root.state.content.target is not None
-    target = by_application.target_for_application(
-        ctx.root.state.content.target.content, "".join(ctx.applications)
-    )
+    target = by_application.target_for_application(ctx.root.state.content.target.content, "".join(ctx.applications))
     unreached = {
         entry.name
         for server, entry in ctx.convergence.targets.items()
         if entry.name in waiting and not effective.is_reached_by_staged_rollout(target, server, entry.site)
     }
-    first = (
-        pending.PendingChange(one.change, one.servers & unreached) for one in changes if one not in of_stage
-    )
-    rest = (
-        one if one in of_stage else pending.PendingChange(one.change, one.servers - unreached)
-        for one in changes
-    )
+    first = (pending.PendingChange(one.change, one.servers & unreached) for one in changes if one not in of_stage)
+    rest = (one if one in of_stage else pending.PendingChange(one.change, one.servers - unreached) for one in changes)
     return [owed for owed in (*first, *rest) if owed.servers]
 
 
@@ -190,25 +167,18 @@ def _may_end_application_waits(ctx: context.RequestContext, change: Change) -> b
         return True
     documents = ctx.state.document, change.document
     return bool(
-        application_changes.restrict_difference(
-            change.difference, ctx.applications, *documents
-        ).affected_servers
+        application_changes.restrict_difference(change.difference, ctx.applications, *documents).affected_servers
     )
 
 
-def without_windows(
-    changes: Iterable[pending.PendingChange], *, forced: bool
-) -> Iterable[pending.PendingChange]:
+def without_windows(changes: Iterable[pending.PendingChange], *, forced: bool) -> Iterable[pending.PendingChange]:
     """Remove the maintenance windows from pending changes. The replicas still restart in turn."""
     return (
-        pending.with_conditions(owed, period="", forced=forced or owed.change.conditions.forced)
-        for owed in changes
+        pending.with_conditions(owed, period="", forced=forced or owed.change.conditions.forced) for owed in changes
     )
 
 
-def with_changes(
-    state: mic_state.State, changes: Iterable[pending.PendingChange]
-) -> objects.RestartPolicy | None:
+def with_changes(state: mic_state.State, changes: Iterable[pending.PendingChange]) -> objects.RestartPolicy | None:
     """Return the restart policy of `state` with another list of pending changes."""
     assert state.content.target is not None
     restart_policy, listed = (
@@ -231,9 +201,7 @@ def _pending_entries(
 ) -> tuple[pending.PendingChange, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind, whole = change.policy, restart_kind_of(change.policy), change.difference
-    own = application_changes.restrict_difference(
-        whole, ctx.applications, ctx.state.document, change.document
-    )
+    own = application_changes.restrict_difference(whole, ctx.applications, ctx.state.document, change.document)
     change = msgspec.structs.replace(change, difference=own)
     postponing = () if policy.forced else postponing_servers(ctx, change.difference)
     relocating = _servers_relocating_data(ctx, change.difference)
@@ -283,9 +251,7 @@ def _pending_entries(
                 ignores_offline=server in change.last_replicas,
                 rotates=entry.name in sharing or entry.name in joining,
             )
-    return pending.group_by_conditions(
-        change.revision, rotations.extend_to_rotation_peers(ctx, result, earlier)
-    )
+    return pending.group_by_conditions(change.revision, rotations.extend_to_rotation_peers(ctx, result, earlier))
 
 
 def _has_halted_joint_release(ctx: context.RequestContext) -> bool:
@@ -299,30 +265,26 @@ def _has_halted_joint_release(ctx: context.RequestContext) -> bool:
 def _coupled_servers(
     ctx: context.RequestContext, difference: diff.Difference, policy: Policy
 ) -> tuple[set[names.ServerName], set[names.ServerName]]:
-    """Return the servers that must start a change at the same moment, and those that must start it in the same window."""
+    """Return the servers that must start a change at the same moment, and those that must start it in the
+    same window.
+    """
     simultaneous = changed_servers(freezes.indivisible_changes(ctx, difference))
     moves = [one for one in difference.roles if one.action is diff.RoleAction.MOVE and not policy.kind]
     return simultaneous, simultaneous | _servers_tied_to_moves(ctx, difference, moves)
 
 
-def _servers_relocating_data(
-    ctx: context.RequestContext, difference: diff.Difference
-) -> set[names.ServerName]:
-    """Return the servers whose instance of a standby group gets another `data_directory`. They always take turns, because
-    an instance must keep the data while another one copies it.
+def _servers_relocating_data(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers whose instance of a standby group gets another `data_directory`. They always take turns,
+    because an instance must keep the data while another one copies it.
     """
     roles = ctx.state.expanded.roles
-    changes = (
-        one for one in difference.roles if departures.changes_data_directory(roles.get(one.role), one.placed)
-    )
+    changes = (one for one in difference.roles if departures.changes_data_directory(roles.get(one.role), one.placed))
     return {location.server for change in changes for location in change.new_locations}
 
 
-def _coordinator_change_servers(
-    ctx: context.RequestContext, difference: diff.Difference
-) -> set[names.ServerName]:
-    """Return the servers that take no turns, because their coordinator changes. A server on which a program restarts too
-    takes its turn, unless a coordinator gets another endpoint, which all coordinators must learn together.
+def _coordinator_change_servers(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers that take no turns, because their coordinator changes. A server on which a program restarts
+    too takes its turn, unless a coordinator gets another endpoint, which all coordinators must learn together.
     """
     roles = ctx.state.expanded.roles
     placed = ((one, one.placed or roles.get(one.role)) for one in difference.roles)
@@ -372,8 +334,8 @@ def _servers_tied_to_moves(
 def _affected(
     ctx: context.RequestContext, change: Change, joining: Collection[names.ServerName] = ()
 ) -> list[names.ServerId]:
-    """Return the servers that run a role or are `joining` a rotation, that the change affects, and that have not started
-    the change. A server that is not enrolled counts only if it replaces another machine.
+    """Return the servers that run a role or are `joining` a rotation, that the change affects, and that have not
+    started the change. A server that is not enrolled counts only if it replaces another machine.
     """
     changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
     return [
@@ -426,15 +388,11 @@ def _restarting_in_turn(
         return ()
     if not change.is_gradual:
         return frozenset(servers if is_active else ())
-    sites = {
-        view.targets[one].site for one in servers if one in view.in_maintenance and _is_serving(ctx, one)
-    }
+    sites = {view.targets[one].site for one in servers if one in view.in_maintenance and _is_serving(ctx, one)}
     sites |= {view.targets[one].site for one in servers if view.targets[one].name in sharing}
     if is_active:
         sites |= {
-            view.targets[one].site
-            for one in servers
-            if not view.facts[one].links or view.keeps_newer_revision(one)
+            view.targets[one].site for one in servers if not view.facts[one].links or view.keeps_newer_revision(one)
         }
         unstaged = (view.targets[one] for one in servers if one not in change.staged)
         joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}
@@ -449,21 +407,15 @@ def _is_serving(ctx: context.RequestContext, server: names.ServerId) -> bool:
     return bool(facts.links) and facts.ack is not None and role_states.unready_roles(facts.ack) == frozenset()
 
 
-def _window_for_site(
-    ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool
-) -> str:
+def _window_for_site(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:
     if change.is_opened or not change.policy.from_document:
         return "" if change.is_opened else change.policy.window
     window = window_of(ctx, change.policy, change.document, site)
-    is_of_site = (
-        is_active and site in change.document.sites and not windows.application_window(ctx, change.document)
-    )
+    is_of_site = is_active and site in change.document.sites and not windows.application_window(ctx, change.document)
     return restarts.DOCUMENT if window and is_of_site else window
 
 
-def window_of(
-    ctx: context.RequestContext, policy: Policy, document: model.Document, site: names.SiteName
-) -> str:
+def window_of(ctx: context.RequestContext, policy: Policy, document: model.Document, site: names.SiteName) -> str:
     """Return the window in which a site restarts for a change to `document`."""
     if not policy.from_document:
         return policy.window
@@ -522,9 +474,7 @@ def _legacy_window_and_keep(
     affected = () if restart_kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
     view = ctx.convergence
     connected = [
-        entry.name
-        for server, entry in view.targets.items()
-        if entry.name in affected and view.facts[server].links
+        entry.name for server, entry in view.targets.items() if entry.name in affected and view.facts[server].links
     ]
     if known_versions.servers_lacking(ctx, features.PENDING_RESTARTS, connected):
         return "", 0, ""

@@ -19,9 +19,7 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 
-DEPENDENT_GRACE_S = (
-    75.0  # a client may crash while its database restarts, and a crash loop takes a minute to end
-)
+DEPENDENT_GRACE_S = 75.0  # a client may crash while its database restarts, and a crash loop takes a minute to end
 
 _Health, _OK = decide.Health, messages.Outcome.OK
 
@@ -114,11 +112,7 @@ class FailureAttributor:
     def verdict(self, server: names.ServerId, now: float) -> ServerVerdict:
         """Evaluate a connected server by the roles that the change can have affected."""
         own = self._own_verdict(server)
-        if (
-            own.health is not _Health.HEALTHY
-            or server not in self._dependents
-            or not self.has_started(server)
-        ):
+        if own.health is not _Health.HEALTHY or server not in self._dependents or not self.has_started(server):
             return own
         other, role = self._dependents[server]
         reason = f"{role.role} on {self._view.targets[other].name} depends on the change and has failed: {role.detail}"
@@ -134,11 +128,7 @@ class FailureAttributor:
             is_done = ack.level in {messages.Level.READY, messages.Level.RELEASED}
             return ServerVerdict(_Health.HEALTHY if is_done else _Health.UPDATING)
         down = role_states.unready_roles(ack)
-        if (
-            ack.code == messages.UPGRADE_FAILED
-            or down is None
-            or all(one.outcome is _OK for one in ack.roles)
-        ):
+        if ack.code == messages.UPGRADE_FAILED or down is None or all(one.outcome is _OK for one in ack.roles):
             return ServerVerdict(_Health.FAILED)
         attributed_roles = [
             one for one in ack.roles if one.role in down and server in self._causing_servers(server, one.role)
@@ -157,8 +147,6 @@ async def attributor_for_rollout(ctx: context.RequestContext, record: Record) ->
     scope, state = await scopes.of_revision(ctx, record.own_revision), ctx.state
     is_needed = not record.activated and any(failing_roles(ctx.convergence))
     expanded = (
-        await restart_queue.expanded_revision(ctx, state, record.version.revision)
-        if is_needed
-        else state.expanded
+        await restart_queue.expanded_revision(ctx, state, record.version.revision) if is_needed else state.expanded
     )
     return FailureAttributor(ctx.convergence, scope, expanded, record.is_contained_in, record.already_failing)

@@ -1,7 +1,7 @@
 """Finds the waiting servers that would follow a team's programs outside their window.
 
-A server agent follows the other side of a call, and the other users of a secret, at its site. It sees only documents, so
-it cannot tell a joint release from a team that has removed a reference and brought it back with a new value.
+A server agent follows the other side of a call, and the other users of a secret, at its site. It sees only documents,
+so it cannot tell a joint release from a team that has removed a reference and brought it back with a new value.
 """
 
 import itertools
@@ -27,7 +27,9 @@ class _ValuesByDocument(dict[names.Digest, _Values]):
 
 
 class _RunningRoles(dict[names.Digest, frozenset[tuple[names.ServerName | None, names.RoleName]]]):
-    """Caches the server and the identity of each running role, so that a document is not decoded again for each site."""
+    """Caches the server and the identity of each running role, so that a document is not decoded again for
+    each site.
+    """
 
 
 class _SecretUse(msgspec.Struct, frozen=True):
@@ -41,8 +43,9 @@ class _SecretUse(msgspec.Struct, frozen=True):
 async def waits_for_calls(
     ctx: context.RequestContext, document: expansion.Expanded
 ) -> list[tuple[names.ServerId, platform_waits.Wait]]:
-    """Return the servers on which the application of a track must wait with `document`, because another application would
-    follow it to a new address or port. A side of an active call keeps its window, and that of a new call gets the other's.
+    """Return the servers on which the application of a track must wait with `document`, because another application
+    would follow it to a new address or port. A side of an active call keeps its window, and that of a new call gets the
+    other's.
     """
     if not pending.has_pending_restarts(ctx.root):
         return []
@@ -55,28 +58,22 @@ async def waits_for_calls(
         subject = f"the new value of {{{call.reference}}} in {other.application}"
         if _identity(call) not in active:
             has_started = _is_canary(own) and await _runs_value(call, own)
-            result.append(
-                (own.server, platform_waits.Wait(subject, window, is_new=True, is_late=has_started))
-            )
-        elif (own_window := platform_waits.window_of(ctx, ctx.state, own.server)) and not await _runs_value(
-            call, own
-        ):
+            result.append((own.server, platform_waits.Wait(subject, window, is_new=True, is_late=has_started)))
+        elif (own_window := platform_waits.window_of(ctx, ctx.state, own.server)) and not await _runs_value(call, own):
             result.append((own.server, platform_waits.Wait(subject, own_window)))
     return result
 
 
 async def leading_sides(ctx: context.RequestContext) -> list[tuple[_Call, application_calls.Side]]:
-    """Return each side of a team that has yet to start a call, and that the other side would follow. The two wait for one
-    window. If the other side got another window, the team's side could start first.
+    """Return each side of a team that has yet to start a call, and that the other side would follow. The two wait for
+    one window. If the other side got another window, the team's side could start first.
     """
     result, root = [], ctx.root
     granted = await active_grants.granted_applications(root) if pending.has_pending_restarts(root) else ()
     for name in sorted(set(tracks.application_names(root.state)).intersection(granted)):
         for call in _calls_within_sites(tracks.context_for_track(root, name), root.state.expanded):
             own, other = call.sides if call.caller.application == name else call.sides[::-1]
-            first, second = (
-                platform_waits.window_of(one.ctx, one.ctx.state, one.server) for one in call.sides
-            )
+            first, second = (platform_waits.window_of(one.ctx, one.ctx.state, one.server) for one in call.sides)
             if not first or first != second or await application_calls.is_unstarted(call):
                 continue  # `shared_windows.waiting_calls` has a call that both sides run with another value
             if await _may_follow(call, other) and not await _runs_value(call, own):
@@ -85,8 +82,8 @@ async def leading_sides(ctx: context.RequestContext) -> list[tuple[_Call, applic
 
 
 async def _may_follow(call: _Call, side: application_calls.Side) -> bool:
-    """Return whether a side may run with another value of a call. Its server may have lost its link before it could report
-    a later revision, but it does not start one that precedes the revision for which it has last waited.
+    """Return whether a side may run with another value of a call. Its server may have lost its link before it could
+    report a later revision, but it does not start one that precedes the revision for which it has last waited.
     """
     if await application_calls.may_lack_value(call, side):
         return True
@@ -123,9 +120,7 @@ async def _value_in_revision(call: _Call, revision: int) -> str | None:
 
 def _calls_within_sites(ctx: context.RequestContext, document: expansion.Expanded) -> Iterator[_Call]:
     """Yield the calls of the application of a track, once for each instance of a role with `standby_on`."""
-    ids = (
-        {entry.name: server for server, entry in ctx.convergence.targets.items()} if document.seconds else {}
-    )
+    ids = {entry.name: server for server, entry in ctx.convergence.targets.items()} if document.seconds else {}
     seconds = {one.name: one for one in document.seconds}
 
     def instances(side: application_calls.Side) -> Iterator[application_calls.Side]:
@@ -166,9 +161,7 @@ async def _runs_value(call: _Call, side: application_calls.Side) -> bool:
 
 
 def _is_canary(side: application_calls.Side) -> bool:
-    return side.running > side.ctx.state.version.revision or rollout_history.was_never_active(
-        side.ctx, side.running
-    )
+    return side.running > side.ctx.state.version.revision or rollout_history.was_never_active(side.ctx, side.running)
 
 
 async def servers_following_secret(
@@ -178,8 +171,8 @@ async def servers_following_secret(
     document: expansion.Expanded,
     revision: int,
 ) -> dict[names.ServerId, str]:
-    """Return the waiting servers that would follow another user of one of the application's secrets, each with the name of
-    that secret. `document` belongs to the active or the staged `revision` of the state `after`.
+    """Return the waiting servers that would follow another user of one of the application's secrets, each with the name
+    of that secret. `document` belongs to the active or the staged `revision` of the state `after`.
     """
 
     async def is_partner_ahead(use: _SecretUse, state: mic_state.State, revision: int = 0) -> bool:
@@ -207,9 +200,7 @@ def _secret_uses(
         name = targets[server].name
         used = secret_references.of_server(document, name)
         if own := {one for one in used if grants.owns_name(ctx.track, one.name)}:
-            for partner in ids.keys() & set(topology.servers_of(document.document, targets[server].site)) - {
-                name
-            }:
+            for partner in ids.keys() & set(topology.servers_of(document.document, targets[server].site)) - {name}:
                 for reference in own & secret_references.of_server(document, partner):
                     yield _SecretUse(server, ids[partner], reference)
 

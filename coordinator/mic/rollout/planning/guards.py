@@ -56,9 +56,7 @@ def run_all(ctx: context.RequestContext, proposal: request.Proposal) -> None:
         guard.check(ctx, proposal)
 
 
-def run_as_warnings(
-    ctx: context.RequestContext, proposal: request.Proposal
-) -> tuple[transition.RuleWarning, ...]:
+def run_as_warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.RuleWarning, ...]:
     """Run the checks of an apply for a plan. Return a warning for each check that would reject the change. Some
     checks raise their error even for a plan (see `Guard.in_plan`).
     """
@@ -86,7 +84,9 @@ def _check_expected_base(ctx: context.RequestContext, proposal: request.Proposal
 
 
 def check_base(ctx: context.RequestContext, expected: request.ChangeRequest, digest: str) -> None:
-    """Raise `ConflictError` unless the active revision and the new document's `digest` are those of the request's plan."""
+    """Raise `ConflictError` unless the active revision and the new document's `digest` are those of the
+    request's plan.
+    """
     active = ctx.state.version
     is_other_generation = expected.if_generation not in {0, active.generation}
     if is_other_generation or expected.if_revision not in {0, active.revision}:
@@ -101,7 +101,8 @@ def check_base(ctx: context.RequestContext, expected: request.ChangeRequest, dig
     ):
         if planned not in {"", actual}:
             raise errors.ConflictError(
-                f"the {subject} has changed since the plan was made: its digest is {actual[:12]}, but the plan expects {planned[:12]}",
+                f"the {subject} has changed since the plan was made: its digest is {actual[:12]}, but the plan "
+                f"expects {planned[:12]}",
                 hint=PLAN_AGAIN,
             )
 
@@ -110,13 +111,10 @@ def _check_strand_names(ctx: context.RequestContext, proposal: request.Proposal)
     """Check the names in `--strand`. A migration can also wait for a server that only an older or the new document
     lists.
     """
-    members = (
-        {signed.content.name for signed in ctx.state.content.admissions.values()} if proposal.stranded else ()
-    )
+    members = {signed.content.name for signed in ctx.state.content.admissions.values()} if proposal.stranded else ()
     for name in proposal.stranded:
         if not any(
-            name in known
-            for known in (members, ctx.state.document.servers, proposal.requested.document.servers)
+            name in known for known in (members, ctx.state.document.servers, proposal.requested.document.servers)
         ):
             raise errors.UsageError(
                 f"there is no server {name[:64]!r}", hint="run `tiercast servers` to list the servers"
@@ -149,17 +147,15 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
                 record, f", and this change would need a separate migration: {cause.message}"
             ) from cause
         if proposal.policy.window or proposal.request.options.auto_revert:
-            raise rollout_conflict_error(
-                record, ", so this change cannot use a maintenance window or auto-revert"
-            )
+            raise rollout_conflict_error(record, ", so this change cannot use a maintenance window or auto-revert")
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
         error = rollout_conflict_error(record)
         raise error if proposal.overlaps_staged else _with_overtake_hint(error, record, proposal.request)
 
 
 def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject a rollback that would withdraw a staged release, if it asks for a schedule, or if it lacks `--replace` although
-    the release is not that of a single application.
+    """Reject a rollback that would withdraw a staged release, if it asks for a schedule, or if it lacks `--replace`
+    although the release is not that of a single application.
     """
     options, record = proposal.request.options, proposal.running
     if record is None or not proposal.request.withdraws_release or options.replace:
@@ -179,16 +175,10 @@ def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request
 def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a joint change that cannot pass or follow the rollout of one of its applications."""
     change, documents = proposal.request, (ctx.state.document, proposal.document.document)
-    for name, record in (
-        () if change.options.replace else routing.concurrent_rollouts(ctx, change.applications).items()
-    ):
+    for name, record in () if change.options.replace else routing.concurrent_rollouts(ctx, change.applications).items():
         if not record.activated:
-            is_rewritten = name in change.sections - {composition.SHARED} or not (
-                change.sections or change.rotations
-            )
-            is_allowed = (
-                proposal.passes and not is_rewritten and composition.all_have_sources(proposal.document)
-            )
+            is_rewritten = name in change.sections - {composition.SHARED} or not (change.sections or change.rotations)
+            is_allowed = proposal.passes and not is_rewritten and composition.all_have_sources(proposal.document)
         elif not change.applications:
             is_allowed = record.is_replaceable or change.is_rollback
         else:
@@ -197,13 +187,9 @@ def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request
             passes = only_adds or change.options.urgent or proposal.is_pin_or_rotation
             is_allowed = record.is_replaceable or passes or change.is_rollback
         if not is_allowed:
-            error = rollout_conflict_error(
-                record, ", and this change needs a joint release with that application"
-            )
+            error = rollout_conflict_error(record, ", and this change needs a joint release with that application")
             raise (
-                _with_overtake_hint(error, record, change)
-                if change.applications and not change.rotations
-                else error
+                _with_overtake_hint(error, record, change) if change.applications and not change.rotations else error
             )
 
 
@@ -220,9 +206,7 @@ def _check_template_reassignment(ctx: context.RequestContext, proposal: request.
         for own in (tracks.context_for_track(ctx, name) for name in sides if name in known):
             targets, staged = own.convergence.targets, own.state.latest_rollout.staged
             owing = (*pending.restarts_by_server(own), *(() if staged is None else staged.servers))
-            if sites := sorted(
-                {targets[one].site for one in owing if one in targets and targets[one].name in servers}
-            ):
+            if sites := sorted({targets[one].site for one in owing if one in targets and targets[one].name in servers}):
                 raise errors.RefusedError(
                     f"the template {template} cannot move from the application {sides[0]} to {sides[1]}, because "
                     f"{wording.listing(sites)} must still start a release of {own.track}",
@@ -306,9 +290,7 @@ def _check_renames_unambiguous(_ctx: context.RequestContext, proposal: request.P
 
 
 def _check_removals_not_renames(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    renames.check_removals(
-        proposal.requested.inferred, proposal.plan.removals, proposal.request.allow_removals
-    )
+    renames.check_removals(proposal.requested.inferred, proposal.plan.removals, proposal.request.allow_removals)
 
 
 def _check_change_rules(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -316,15 +298,13 @@ def _check_change_rules(_ctx: context.RequestContext, proposal: request.Proposal
     if not proposal.plan.refusals:
         return
     if migration is None or migration.refusals:
-        raise request.RuleViolationError(
-            migration.refusals if migration and proposal.request.steps else refusals
-        )
+        raise request.RuleViolationError(migration.refusals if migration and proposal.request.steps else refusals)
     if not proposal.request.steps:
         listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(migration.steps, 1))
         raise request.RuleViolationError(
             refusals,
-            f"the change needs {len(migration.steps)} steps, but the request does not allow a migration (use `tiercast apply`, or set `steps: -1`): "
-            f"{wording.listing(listed, separator='; ')}",
+            f"the change needs {len(migration.steps)} steps, but the request does not allow a migration (use "
+            f"`tiercast apply`, or set `steps: -1`): {wording.listing(listed, separator='; ')}",
         )
 
 
@@ -377,9 +357,7 @@ def _check_published_key_quota(ctx: context.RequestContext, proposal: request.Pr
     if changed and ctx.kv is not None:
         quota = ctx.kv.usage.by_site(changed)
         if excess := next(filter(None, map(quota.excess, changed)), ""):
-            raise errors.RefusedError(
-                excess, hint="publish narrower prefixes, or delete keys under them first"
-            )
+            raise errors.RefusedError(excess, hint="publish narrower prefixes, or delete keys under them first")
 
 
 GUARDS: tuple[Guard, ...] = (

@@ -20,11 +20,10 @@ def excluded_servers(before: diff.Difference, after: diff.Difference) -> frozens
     return frozenset(scopes.count_values_by_server(before) - scopes.count_values_by_server(after))
 
 
-def reassign(
-    ctx: context.RequestContext, record: Record, before: diff.Difference, after: diff.Difference
-) -> Record:
-    """Move the servers that can no longer test a release from the unfinished stages to the last one. If a stage loses its
-    last server, or the last one that tests one of the release's programs, the next stage needs an operator's approval.
+def reassign(ctx: context.RequestContext, record: Record, before: diff.Difference, after: diff.Difference) -> Record:
+    """Move the servers that can no longer test a release from the unfinished stages to the last one. If a stage loses
+    its last server, or the last one that tests one of the release's programs, the next stage needs an operator's
+    approval.
     """
     targets, excluded = ctx.convergence.targets, excluded_servers(before, after)
     programs = _replica_sets_by_server(ctx.state.expanded, before)
@@ -37,9 +36,7 @@ def reassign(
     for index in range(record.step, len(steps) - 1):
         step, following = steps[index], steps[index + 1]
         moved += (server for server in step.servers if server in ids)
-        steps[index] = msgspec.structs.replace(
-            step, servers=tuple(one for one in step.servers if one not in ids)
-        )
+        steps[index] = msgspec.structs.replace(step, servers=tuple(one for one in step.servers if one not in ids))
         followers = {server for later in steps[index + 1 :] for server in later.servers} - ids
         untested = programs_of(step.servers) - programs_of(steps[index].servers)
         is_emptied = bool(step.servers) and not steps[index].servers
@@ -68,9 +65,7 @@ async def reassign_on_other_tracks(
     def own_part(record: Record, difference: diff.Difference) -> diff.Difference:
         return application_changes.restrict_difference(difference, record.applications, *documents, *earlier)
 
-    return {
-        name: reassign(ctx, one, own_part(one, before), own_part(one, after)) for name, one in early.items()
-    }
+    return {name: reassign(ctx, one, own_part(one, before), own_part(one, after)) for name, one in early.items()}
 
 
 def _replica_sets_by_server(

@@ -36,9 +36,7 @@ _HEALTH = {
     _Sync.MAINTENANCE: _Health.MAINTENANCE,
 }
 
-Check = Callable[
-    [context.RequestContext, Record, decide.Observed], Awaitable[decide.Wait | decide.Stop | None]
-]
+Check = Callable[[context.RequestContext, Record, decide.Observed], Awaitable[decide.Wait | decide.Stop | None]]
 
 
 def is_released_to_server(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
@@ -75,16 +73,16 @@ class Observer:
         self._healthy_s: dict[names.ServerId, float] = {}
         self._downloading_at: dict[names.ServerId, float] = {}
         self._updating_at: dict[names.ServerId, float] = {}
-        """Since when each server has been updating without a change of its own state, which `Facts.since` would show."""
+        """Since when each server has been updating without a change of its own state, which `Facts.since`
+        would show.
+        """
         self._planned: tuple[object, int, steps.Outcome] | None = None
         self._plan_again_at = -math.inf
 
     async def observe(self, ctx: context.RequestContext, record: Record) -> decide.Observed:
         """Return the observed state of a rollout in progress."""
         progress = ctx.rollout_progress
-        restart_policy = (
-            None if ctx.state.content.target is None else ctx.state.content.target.content.restart_policy
-        )
+        restart_policy = None if ctx.state.content.target is None else ctx.state.content.target.content.restart_policy
         observed = decide.Observed(
             settled=ctx.settled,
             since=progress.since,
@@ -92,9 +90,7 @@ class Observer:
             hold=None if restart_policy is None else restart_policy.hold,
             owed_hold=owed_releases.required_hold(ctx, ctx.state),
             narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
-            reads_ranges=server_lists.range_support(ctx)
-            if record.is_halted and record.finishes_begun_sites
-            else {},
+            reads_ranges=server_lists.range_support(ctx) if record.is_halted and record.finishes_begun_sites else {},
         )
         if not ctx.settled:
             return observed
@@ -195,18 +191,14 @@ class Observer:
         self, server: names.ServerId, health: decide.Health, facts: convergence.Facts, now: float
     ) -> float | None:
         if health is _Health.HEALTHY:
-            since = (
-                facts.since if facts.sync is _Sync.CONVERGED else self._healthy_since.setdefault(server, now)
-            )
+            since = facts.since if facts.sync is _Sync.CONVERGED else self._healthy_since.setdefault(server, now)
             healthy_s = self._earlier_s.get(server, 0.0) + now - since
             self._healthy_s[server] = max(self._healthy_s.get(server, 0.0), healthy_s)
         else:
             self._healthy_since.pop(server, None)
             if health in {_Health.UPDATING, _Health.FAILED, _Health.STILL_FAILING}:
                 self._healthy_s.pop(server, None)
-            if (
-                health is not _Health.UPDATING or facts.done
-            ):  # otherwise the server only takes the new revision
+            if health is not _Health.UPDATING or facts.done:  # otherwise the server only takes the new revision
                 self._earlier_s.pop(server, None)
         return self._healthy_s.get(server)
 
@@ -230,9 +222,7 @@ class Observer:
         )
         if self._planned is not None and self._planned[0] == situation:
             _, seen_index, outcome = self._planned
-            depends_on_servers_only = isinstance(outcome, steps.Wait) and not any(
-                g.closed for g in outcome.gates
-            )
+            depends_on_servers_only = isinstance(outcome, steps.Wait) and not any(g.closed for g in outcome.gates)
             is_recent = not isinstance(outcome, steps.Step) and ctx.clock.monotonic() < self._plan_again_at
             if is_recent or (depends_on_servers_only and seen_index == index):
                 return outcome
@@ -278,9 +268,7 @@ def _verdict(
         # An earlier revision counts only if it has the release, and the wait is for a later change. Once the release
         # is active, its rollout has no reason to wait for that change.
         own = attribution.verdict(server, now) if attribution.has_started(server) else None
-        if own is not None and (
-            own.health is _Health.FAILED or (is_active and own.health is _Health.HEALTHY)
-        ):
+        if own is not None and (own.health is _Health.FAILED or (is_active and own.health is _Health.HEALTHY)):
             return own
         return faults.ServerVerdict(_Health.WAITING)
     if facts.sync in {_Sync.CONVERGED, _Sync.FAILED}:
@@ -289,17 +277,13 @@ def _verdict(
         ):  # it runs an urgent fix first
             return faults.ServerVerdict(_Health.WAITING)
         return attribution.verdict(server, now)
-    return faults.ServerVerdict(
-        _HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE)
-    )
+    return faults.ServerVerdict(_HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE))
 
 
 def _left_before_ready(facts: convergence.Facts, record: Record) -> bool:
     """Return whether an offline server disconnected before it became ready on the revision of this rollout."""
     was_ready = (
-        facts.ack is not None
-        and facts.ack.version == record.version
-        and facts.ack.level >= messages.Level.READY
+        facts.ack is not None and facts.ack.version == record.version and facts.ack.level >= messages.Level.READY
     )
     return not (was_ready or facts.silent)
 
@@ -377,9 +361,7 @@ async def _wait_for_freeze(
         reason = freezes.rejection_reason(ctx, step.plan.difference, step.document)
         return decide.Wait("freeze", reason, hint) if reason else None
     pending_sites = {server.site for server in observed.servers.values() if not server.has_started}
-    for hold in (
-        holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ()
-    ):
+    for hold in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
         if not hold.site:
             return decide.Wait("freeze", f"all changes are frozen {holds.format_hold(hold)}", hint)
         if hold.site in pending_sites and not (record.policy.skip_frozen and record.migration is None):
@@ -423,13 +405,9 @@ async def _check_servers_can_run(
     view = ctx.convergence
     never_sent = {entry.name for server, entry in view.targets.items() if view.keeps_newer_revision(server)}
     checking = [
-        server.server
-        for server in every
-        if server.state in {"coming", "silent"} and server.server not in never_sent
+        server.server for server in every if server.state in {"coming", "silent"} and server.server not in never_sent
     ]
-    text = (
-        f"waiting up to {CHECK_S:.0f} s for {wording.listing(checking, 3)} to download and check the revision"
-    )
+    text = f"waiting up to {CHECK_S:.0f} s for {wording.listing(checking, 3)} to download and check the revision"
     return decide.Wait("checks", text) if checking else None
 
 
@@ -438,13 +416,9 @@ async def _wait_for_reconnecting(
 ) -> decide.Wait | None:
     if record.current is None:
         return None
-    in_stage = {
-        observed.servers[server].name for server in record.current.servers if server in observed.servers
-    }
+    in_stage = {observed.servers[server].name for server in record.current.servers if server in observed.servers}
     if reconnecting := sorted(returning.reconnecting_servers(ctx) & in_stage):
-        return decide.Wait(
-            "reconnect", f"waiting a few seconds for {wording.listing(reconnecting, 3)} to reconnect"
-        )
+        return decide.Wait("reconnect", f"waiting a few seconds for {wording.listing(reconnecting, 3)} to reconnect")
     return None
 
 

@@ -27,9 +27,7 @@ KEPT = 16  # a branch that stays offline for months must not keep a record of ev
 _Health = decide.Health
 
 
-def unstarted_servers(
-    view: convergence.Convergence, record: Record, listed: Iterable[str]
-) -> list[names.ServerId]:
+def unstarted_servers(view: convergence.Convergence, record: Record, listed: Iterable[str]) -> list[names.ServerId]:
     """Return those of the `listed` servers that have not reported a revision with a release."""
     wanted = frozenset(listed)
     return [
@@ -45,16 +43,15 @@ def from_rollout(
     view: convergence.Convergence, record: Record, unproven: Iterable[names.ServerId] = ()
 ) -> Record | None:
     """Return the owed release of a rollout that has just ended, or None if no server owes the release. `Observer` later
-    finds the servers that the release does not affect. The `unproven` servers must stay healthy even if they have started it.
+    finds the servers that the release does not affect. The `unproven` servers must stay healthy even if they have
+    started it.
     """
     if record.state is not State.DONE or not record.activated or record.migration is not None:
         return None
     everyone = (entry.name for entry in view.targets.values())
     owing = {view.targets[server].name for server in unstarted_servers(view, record, everyone)}
     owing.update(
-        one.name
-        for server, one in view.targets.items()
-        if view.facts[server].sync is convergence.Sync.APPLYING
+        one.name for server, one in view.targets.items() if view.facts[server].sync is convergence.Sync.APPLYING
     )
     owing.update(view.targets[server].name for server in unproven if server in view.targets)
     if not owing:
@@ -105,9 +102,7 @@ def _held_servers(
         servers, begun = unstarted_servers(own, record, record.owing), set[str]()
         if record.finishes_begun_sites and record.state is State.PAUSED:
             acks = ((server, view.facts[server].ack) for server in record.servers if server in view.targets)
-            begun = {
-                view.targets[one].site for one, ack in acks if ack and record.is_contained_in(ack.version)
-            }
+            begun = {view.targets[one].site for one, ack in acks if ack and record.is_contained_in(ack.version)}
         result.update(
             server
             for server in servers
@@ -131,9 +126,7 @@ def is_replaced_by(record: Record, successor: Record) -> bool:
     )
 
 
-def _gets_replacement(
-    state: mic_state.State, record: Record, server: names.ServerId, site: names.SiteName
-) -> bool:
+def _gets_replacement(state: mic_state.State, record: Record, server: names.ServerId, site: names.SiteName) -> bool:
     staged, target = state.latest_rollout.staged, state.content.target
     if staged is None or target is None or not is_replaced_by(record, staged):
         return False
@@ -200,9 +193,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     return conditions.with_changes(state, (*changes, *added))
 
 
-async def is_overwritten_untried(
-    ctx: context.RequestContext, record: Record, wanted: expansion.Expanded
-) -> bool:
+async def is_overwritten_untried(ctx: context.RequestContext, record: Record, wanted: expansion.Expanded) -> bool:
     """Return whether a document overwrites a value of a release that is still in the active document, and that no
     server has started.
     """
@@ -249,17 +240,11 @@ class Observer:
         for server in (one for one, entry in view.targets.items() if entry.name in listed):
             if not attribution.has_started(server):
                 unstarted.append(view.targets[server].name)
-            elif (
-                view.facts[server].links
-                and server not in view.in_maintenance
-                and server not in record.skipped
-            ):
+            elif view.facts[server].links and server not in view.in_maintenance and server not in record.skipped:
                 verdict = attribution.verdict(server, now)
                 if not self._has_finished(record, server, verdict.health, now):
                     unproven.append(view.targets[server].name)
-                if verdict.health is _Health.FAILED and await _is_blamed_on_release(
-                    ctx, record, server, verdict
-                ):
+                if verdict.health is _Health.FAILED and await _is_blamed_on_release(ctx, record, server, verdict):
                     failures.append(_describe_failure(ctx, scope, server, verdict))
         return decide.ObservedOwed(
             tuple(unstarted),
@@ -273,9 +258,7 @@ class Observer:
         """Drop the timers of a release that has ended."""
         self._healthy_since = {key: at for key, at in self._healthy_since.items() if key[0] != record.id}
 
-    def _has_finished(
-        self, record: Record, server: names.ServerId, health: decide.Health, now: float
-    ) -> bool:
+    def _has_finished(self, record: Record, server: names.ServerId, health: decide.Health, now: float) -> bool:
         if health is not _Health.HEALTHY:
             self._healthy_since.pop((record.id, server), None)
             return health is _Health.STILL_FAILING

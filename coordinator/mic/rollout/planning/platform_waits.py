@@ -61,9 +61,7 @@ async def is_foreign(ctx: context.RequestContext, record: Record) -> bool:
     if record.changes_shared_part or record.policy.is_of_team:
         return record.changes_shared_part
     if not record.activated:
-        return not await section_history.have_sources(
-            ctx, ctx.state.version.revision, record.version.revision
-        )
+        return not await section_history.have_sources(ctx, ctx.state.version.revision, record.version.revision)
     return await section_history.may_edit_other_sections(ctx, record.own_revision, ctx.track)
 
 
@@ -96,8 +94,8 @@ async def waiting_servers(ctx: context.RequestContext) -> Waits:
 async def _newest_foreign_revisions(
     ctx: context.RequestContext, servers: Collection[names.ServerId]
 ) -> dict[names.ServerId, int]:
-    """Return the newest foreign revision that each server owes. It is 0 if the server is further behind than the history
-    reaches, and so may owe one.
+    """Return the newest foreign revision that each server owes. It is 0 if the server is further behind than the
+    history reaches, and so may owe one.
     """
     result: dict[names.ServerId, int] = {}
     running = {server: pending.running_revision(ctx, server) for server in servers}
@@ -145,22 +143,16 @@ def _owed(
     )
     if owed is None:
         return None
-    return msgspec.structs.replace(
-        owed, period=restarts.maintenance_window_text(owed, entry.site, state.document)
-    )
+    return msgspec.structs.replace(owed, period=restarts.maintenance_window_text(owed, entry.site, state.document))
 
 
-def window_of(
-    ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, revision: int = 0
-) -> str:
+def window_of(ctx: context.RequestContext, state: mic_state.State, server: names.ServerId, revision: int = 0) -> str:
     """Return the text of the window in which a server starts a revision, by default the active one of `state`."""
     owed = _owed(ctx, state, server, revision)
     return "" if owed is None else owed.period
 
 
-def hurried_servers(
-    ctx: context.RequestContext, waits: Waits, after: mic_state.State
-) -> dict[names.ServerId, str]:
+def hurried_servers(ctx: context.RequestContext, waits: Waits, after: mic_state.State) -> dict[names.ServerId, str]:
     """Return the servers that the state `after` frees from their wait, each with the window that it gets instead."""
     staged, result = after.latest_rollout.staged, {}
     revisions = (0, staged.version.revision) if staged is not None and staged.policy.is_of_team else (0,)

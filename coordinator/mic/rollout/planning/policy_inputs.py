@@ -43,34 +43,24 @@ async def overruled_teams(
     requested: document_source.Prepared,
     difference: diff.Difference,
 ) -> tuple[str, ...]:
-    """Return the applications with a grant whose `auto_revert` alone would undo a change that is not only theirs. A team
-    can make its programs fail, so that setting would let it undo the changes of others.
+    """Return the applications with a grant whose `auto_revert` alone would undo a change that is not only theirs. A
+    team can make its programs fail, so that setting would let it undo the changes of others.
     """
     document, granted = requested.document, await active_grants.granted_applications(ctx)
     if not granted or rollout_settings.of_document(document).auto_revert:
         return ()
-    concerned = (
-        change.applications
-        if len(change.applications) == 1
-        else sections_in_service(ctx, document, difference)
-    )
-    reverting = tuple(
-        name for name in concerned if rollout_settings.of_application(document, name).auto_revert
-    )
+    concerned = change.applications if len(change.applications) == 1 else sections_in_service(ctx, document, difference)
+    reverting = tuple(name for name in concerned if rollout_settings.of_application(document, name).auto_revert)
     if not reverting or not granted.issuperset(reverting):
         return ()
     active = await secret_pins.active_document(ctx)
-    is_own = len(change.applications or concerned) == 1 and not await composition.changes_shared_part(
-        active, requested
-    )
+    is_own = len(change.applications or concerned) == 1 and not await composition.changes_shared_part(active, requested)
     return () if is_own else reverting
 
 
-def implies_keep(
-    ctx: context.RequestContext, document: model.Document, applications: Collection[str]
-) -> bool:
-    """Return whether `auto_revert` alone puts `keep` in force. It does in the compatibility modes 0.5 and 0.6, and in an
-    application's own `rollout` section, which cannot show whether the user has written the default `keep`.
+def implies_keep(ctx: context.RequestContext, document: model.Document, applications: Collection[str]) -> bool:
+    """Return whether `auto_revert` alone puts `keep` in force. It does in the compatibility modes 0.5 and 0.6, and in
+    an application's own `rollout` section, which cannot show whether the user has written the default `keep`.
     """
     return bool(running_system.recent_mode(ctx)) or settings(document, applications) is not document
 
@@ -100,9 +90,7 @@ def settings_of_change(
     common = rollout_settings.of_document(document)
     if all(one == common for one in sections.values()):
         return settings(document, change.applications), {}
-    section, contradictions = joint_settings.combine(
-        sections, strategy.affected_servers(ctx, document, difference)
-    )
+    section, contradictions = joint_settings.combine(sections, strategy.affected_servers(ctx, document, difference))
     section = msgspec.structs.replace(section, window=common.window)
     return msgspec.structs.replace(document, rollout=section), contradictions
 
@@ -158,12 +146,7 @@ async def contains_untried_release(ctx: context.RequestContext, restored: int) -
     """Return whether a revision contains a release that waits for its window, and that no server has started."""
     view = ctx.convergence
     for record in ctx.state.latest_rollout.unfinished:
-        if (
-            record.activated
-            and record.policy.window
-            and not record.ignores_window
-            and record.own_revision <= restored
-        ):
+        if record.activated and record.policy.window and not record.ignores_window and record.own_revision <= restored:
             scope = await scopes.of_revision(ctx, record.own_revision)
             if scope is not None and scope.servers.isdisjoint(owed_releases.started_servers(view, record)):
                 return True

@@ -44,9 +44,7 @@ def restarts(
     return by_server
 
 
-def unready_roles(
-    facts: convergence.Facts, *, is_untouched: bool = False
-) -> frozenset[names.RoleName] | None:
+def unready_roles(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
     """Return the roles of a server that are not ready. Return None if no role of the server is known to be ready.
 
     Set `is_untouched` if the server has not started the new revision. The server's status report for the earlier
@@ -136,9 +134,7 @@ def servers_breaching_keep(
     known = restart_budget(ctx, {name for roles in stops.values() for _, name in roles}, wanted)
     for server, roles in stops.items():
         entry = view.targets[server]
-        restart = restart_gate.Restart(
-            entry.name, entry.site, objects.RestartConditions("", keep, keep_per), roles
-        )
+        restart = restart_gate.Restart(entry.name, entry.site, objects.RestartConditions("", keep, keep_per), roles)
         shortfalls = tuple(
             shortfall
             for shortfall in (known.shortfalls(restart) if view.facts[server].links else ())
@@ -155,12 +151,12 @@ def keep_breaches_of_change(
     difference: diff.Difference | None,
     policy: rollout_record.Policy,
 ) -> tuple[names.ServerId, ...]:
-    """Return the `servers_breaching_keep` of a change. Without a `difference`, as in a migration, any role may restart."""
+    """Return the `servers_breaching_keep` of a change. Without a `difference`, as in a migration, any role
+    may restart.
+    """
     view, active = ctx.convergence, ctx.state.expanded
     sites = {entry.site for server, entry in view.targets.items() if is_offline(view, server)}
-    sites.update(
-        site for name, site in topology.site_by_server(wanted).items() if name not in active.document.servers
-    )
+    sites.update(site for name, site in topology.site_by_server(wanted).items() if name not in active.document.servers)
     if not (policy.keep and sites):
         return ()
     changed = active.roles if difference is None else {change.role for change in difference.roles}
@@ -174,9 +170,7 @@ def keep_breaches_of_change(
         if entry.site in sites
     }
     documents = (active, expansion.expand(wanted))  # the change may add or remove the offline replica
-    found = (
-        servers_breaching_keep(ctx, stops, policy.keep, policy.keep_per, document) for document in documents
-    )
+    found = (servers_breaching_keep(ctx, stops, policy.keep, policy.keep_per, document) for document in documents)
     return tuple(sorted(set[names.ServerId]().union(*found)))
 
 
@@ -186,7 +180,9 @@ def with_keep_breaches(
     wanted: model.Document,
     difference: diff.Difference,
 ) -> rollout_record.Record:
-    """Add the `servers_breaching_keep` to a new rollout. The later steps of a migration have no plan that could announce any."""
+    """Add the `servers_breaching_keep` to a new rollout. The later steps of a migration have no plan that could
+    announce any.
+    """
     if record.steps:
         return record
     servers = keep_breaches_of_change(ctx, wanted, None if record.migration else difference, record.policy)

@@ -25,9 +25,7 @@ SKEW_S = 60.0  # a server whose window opens this soon may already be restarting
 QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists
 DOCUMENTS_KEPT = 4  # the servers that restart at one time run few different revisions
 _UNQUEUED = "its restart may ignore --keep, because too many older agents are waiting"
-_MISCOUNTED = (
-    "--keep may count replicas on servers that were never installed, because there are too many of those"
-)
+_MISCOUNTED = "--keep may count replicas on servers that were never installed, because there are too many of those"
 
 _Reason = restart_gate.Reason
 
@@ -57,9 +55,7 @@ async def update_restart_policy(
     if state.holds is not ctx.state.holds:  # a site gets a new name, which the view does not have yet
         sites.update(state.document.sites)
     frozen = _relevant_freezes(holds.unexpired_holds(state.holds, ctx.clock.wall(), holds.FREEZE), sites)
-    restart_policy = msgspec.structs.replace(
-        restart_policy, frozen=frozen, cleared=restart_policy.cleared or ()
-    )
+    restart_policy = msgspec.structs.replace(restart_policy, frozen=frozen, cleared=restart_policy.cleared or ())
     if not ctx.settled:
         return restart_policy
     in_turn = [server for server, owed in owing.items() if owed.conditions.keep]
@@ -73,9 +69,7 @@ async def update_restart_policy(
     for server in in_turn if restart_policy.uninstalled_among(uninstalled) != uninstalled else ():
         notes[server] = "; ".join(filter(None, (notes.get(server), _MISCOUNTED)))
     # The other cleared servers follow when these have restarted.
-    restart_policy = msgspec.structs.replace(
-        restart_policy, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS])
-    )
+    restart_policy = msgspec.structs.replace(restart_policy, cleared=tuple(sorted(cleared)[: limits.EARLY_SERVERS]))
     return _with_queue(ctx, restart_policy, sorted(queued))
 
 
@@ -121,16 +115,13 @@ def _with_queue(
     )
 
 
-def _relevant_freezes(
-    freezes: Iterable[records.Hold], owing: Collection[names.SiteName]
-) -> tuple[objects.Freeze, ...]:
+def _relevant_freezes(freezes: Iterable[records.Hold], owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
     by_end: dict[float, list[names.SiteName]] = {}
     for hold in freezes if owing else ():
         if not hold.site or hold.site in owing:
             by_end.setdefault(hold.until, []).append(names.SiteName(hold.site))
     return tuple(
-        objects.Freeze(end, tuple(sorted(sites)) if all(sites) else ())
-        for end, sites in sorted(by_end.items())
+        objects.Freeze(end, tuple(sorted(sites)) if all(sites) else ()) for end, sites in sorted(by_end.items())
     )
 
 
@@ -160,9 +151,7 @@ class _SchedulingPass:
         """For each server of a removed site, the document that it runs, which still has the site's time zone."""
         self._due = {server for server in self._owing if self._waits_only_for_replicas(server)}
         self._degraded = _degraded_sites(self._view) if self._owing else set()
-        self._unseen = (
-            _sites_relay_cannot_see(self._view, state.expanded) | self._degraded if self._owing else set()
-        )
+        self._unseen = _sites_relay_cannot_see(self._view, state.expanded) | self._degraded if self._owing else set()
         self._restarts: dict[names.ServerId, restart_gate.Restart] = {}
         self._guarded: dict[names.ServerId, set[str]] = {}
         """For each server, the replica sets of which its relay keeps enough replicas up for the whole system."""
@@ -180,9 +169,7 @@ class _SchedulingPass:
         )
         situation = restart_gate.situation(self._restart_policy, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
-        return (
-            isinstance(verdict, restart_gate.RestartAllowed) and self._reasons[server] is not _Reason.SECRET
-        )
+        return isinstance(verdict, restart_gate.RestartAllowed) and self._reasons[server] is not _Reason.SECRET
 
     def _waits_only_for_replicas(self, server: names.ServerId) -> bool:
         """Return whether a server waits for nothing but other replicas. Only the server knows if its window is open."""
@@ -198,9 +185,7 @@ class _SchedulingPass:
                 current = await expanded_revision(self._ctx, self._state, running)
                 wanted = await expanded_revision(self._ctx, self._state, owed.revision)
                 stops = _stopped_replicas(self._ctx, self._state, entry.name, current, wanted)
-                keep = replica_sets.min_available(
-                    ("", entry.site), owed.conditions.keep, owed.conditions.keep_per
-                )
+                keep = replica_sets.min_available(("", entry.site), owed.conditions.keep, owed.conditions.keep_per)
                 if replica_sets.is_losing_replica(current, wanted, entry.name, keep):
                     self._losing.add(server)
                 if entry.site not in self._state.document.sites:
@@ -216,11 +201,7 @@ class _SchedulingPass:
         """
         if restart.site in self._unseen or (restart.conditions.keep, restart.conditions.keep_per) != (1, ""):
             return set()
-        return {
-            name
-            for _, name in restart.stops
-            if any(replica_sets.others_at_site(wanted, restart.server, name))
-        }
+        return {name for _, name in restart.stops if any(replica_sets.others_at_site(wanted, restart.server, name))}
 
     def _without_protected_stops(self, server: names.ServerId) -> restart_gate.Restart:
         restart = self._restarts[server]
@@ -230,14 +211,10 @@ class _SchedulingPass:
     def _spend(self, server: names.ServerId) -> None:
         """Count a server's replicas as restarting, except for the last one that its relay keeps up."""
         restart = self._restarts[server]
-        at_site = msgspec.structs.replace(
-            restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE)
-        )
+        at_site = msgspec.structs.replace(restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE))
         kept = self._guarded[server] & {one.replica_set for one in self._budget.shortfalls(at_site)}
         self._budget.record_allowed_restart(
-            msgspec.structs.replace(
-                restart, stops=tuple(stop for stop in restart.stops if stop[1] not in kept)
-            )
+            msgspec.structs.replace(restart, stops=tuple(stop for stop in restart.stops if stop[1] not in kept))
         )
 
     def _is_removed(self, server: names.ServerId) -> bool:
@@ -343,7 +320,8 @@ class _SchedulingPass:
             for server, entry in self._view.targets.items()
             if self._view.facts[server].sync is convergence.Sync.APPLYING
         )
-        # A server that loses a replica goes last, unless the others wait for their relay, possibly because of that server.
+        # A server that loses a replica goes last, unless the others wait for their relay, possibly because of that
+        # server.
         restarting_sites = {
             self._restarts[server].site
             for server in (self._due | opening) - self._losing
@@ -358,9 +336,7 @@ class _SchedulingPass:
             and isinstance(self._verdict(server), restart_gate.RestartAllowed)
         }
 
-    def _needs_clearance(
-        self, restart: restart_gate.Restart, layout: replica_sets.ReplicaDistribution
-    ) -> bool:
+    def _needs_clearance(self, restart: restart_gate.Restart, layout: replica_sets.ReplicaDistribution) -> bool:
         owed, sets = restart.conditions, {name for _, name in restart.stops}
         return restart.site in self._unseen or bool(
             owed.period and not layout.is_local(restart.server, sets, owed.keep, owed.keep_per)
@@ -385,9 +361,7 @@ def _sites_relay_cannot_see(view: convergence.Convergence, expanded: expansion.E
     return unseen | {site for site, used in links.items() if len(used) > 1}
 
 
-def _revision_with_running_document(
-    ctx: context.RequestContext, state: mic_state.State, server: names.ServerId
-) -> int:
+def _revision_with_running_document(ctx: context.RequestContext, state: mic_state.State, server: names.ServerId) -> int:
     """Return a revision with the document that a server runs, or 0. Only the digest identifies a document from before a
     recovery.
     """
@@ -404,7 +378,9 @@ def _stopped_replicas(
     current: expansion.Expanded,
     wanted: expansion.Expanded,
 ) -> tuple[tuple[names.RoleName, str], ...]:
-    """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is included."""
+    """Return the replicas that a restart stops. The budget knows a renamed replica by its new name, so that is
+    included.
+    """
     stops = replica_sets.changing_roles(current, wanted, name)
     if ctx.applications:
         is_own = applications.membership_predicate(current.document, state.document, ctx.applications)
@@ -415,9 +391,7 @@ def _stopped_replicas(
     return (*stops, *(one for one in successors if one[1] in vacated))
 
 
-async def expanded_revision(
-    ctx: context.RequestContext, state: mic_state.State, revision: int
-) -> expansion.Expanded:
+async def expanded_revision(ctx: context.RequestContext, state: mic_state.State, revision: int) -> expansion.Expanded:
     """Return the expanded document of a revision. The active document stands in for one that is not stored."""
     record, cache = state.records.get(revision), ctx.component(_Documents)
     if record is None or record.digest == state.content.digest:

@@ -1,7 +1,8 @@
 """Keeps the revert of an unconfirmed change from starting a release that the change has withdrawn.
 
-The revision before the change contains that release, although the servers that were waiting for their windows have never
-run it. `Target.returns` lists these servers with the revision that they ran, to which their agents return instead.
+The revision before the change contains that release, although the servers that were waiting for their windows have
+never run it. `Target.returns` lists these servers with the revision that they ran, to which their agents return
+instead.
 
 Invariant: an entry lasts until the change is confirmed or aborted, or until its servers have left the reverted change.
 """
@@ -55,16 +56,14 @@ def _unconfirmed_revision(state: mic_state.State) -> int:
 def _servers_to_return(
     ctx: context.RequestContext, revision: int, owed: pending.PendingChange, *, is_open: bool
 ) -> pending.PendingChange:
-    """Keep the servers that run the unconfirmed `revision`, or that may still go straight to it. Once the revision is no
-    longer open, only an offline server may do that.
+    """Keep the servers that run the unconfirmed `revision`, or that may still go straight to it. Once the revision is
+    no longer open, only an offline server may do that.
     """
     view, remaining = ctx.convergence, set()
     for server, entry in view.targets.items():
         if entry.name in owed.servers:
             runs = pending.running_revision(ctx, server, owed.change.application)
-            if runs == revision or (
-                runs <= owed.change.revision and (is_open or not view.facts[server].links)
-            ):
+            if runs == revision or (runs <= owed.change.revision and (is_open or not view.facts[server].links)):
                 remaining.add(entry.name)
     return pending.PendingChange(owed.change, frozenset(remaining))
 
@@ -140,9 +139,7 @@ async def _servers_of_withdrawn_values(
     """Return the servers for which a revision after `runs` has set a value that `document` replaces."""
     result: set[names.ServerName] = set()
     for revision in [one for one in ctx.state.records if runs < one <= ctx.state.version.revision]:
-        if not rollout_history.was_never_active(ctx, revision) and (
-            scope := await scopes.of_revision(ctx, revision)
-        ):
+        if not rollout_history.was_never_active(ctx, revision) and (scope := await scopes.of_revision(ctx, revision)):
             result.update(scope.servers_losing_values(ctx.state.expanded, document))
     return result
 
@@ -150,8 +147,8 @@ async def _servers_of_withdrawn_values(
 def with_restored_waits(
     ctx: context.RequestContext, changes: Iterable[pending.PendingChange], previous: int
 ) -> Sequence[pending.PendingChange]:
-    """Return the pending changes of an automatic revert, in which the returning servers wait for the revision `previous`
-    as they did before. The unconfirmed change may have removed their windows.
+    """Return the pending changes of an automatic revert, in which the returning servers wait for the revision
+    `previous` as they did before. The unconfirmed change may have removed their windows.
     """
     result, unconfirmed = list(changes), _unconfirmed_revision(ctx.state)
     for revision, waiting in pending.returns_of(ctx.root.state):
@@ -161,8 +158,7 @@ def with_restored_waits(
         application = application if len(ctx.applications) > 1 else ""
         others = (
             pending.PendingChange(one.change, one.servers - waiting.servers)
-            if one.change.application == application
-            and waiting.change.revision < one.change.revision <= previous
+            if one.change.application == application and waiting.change.revision < one.change.revision <= previous
             else one
             for one in result
         )

@@ -25,11 +25,7 @@ def track_for_application(ctx: context.RequestContext, application: str) -> cont
     joint = ctx.state.latest_rollout.in_progress
     if joint is None or own.state.latest_rollout.in_progress is not None:
         return own
-    return (
-        tracks.context_for_release(ctx, joint)
-        if application in (joint.applications or (application,))
-        else own
-    )
+    return tracks.context_for_release(ctx, joint) if application in (joint.applications or (application,)) else own
 
 
 def track_for_revision(ctx: context.RequestContext, revision: int) -> context.RequestContext:
@@ -42,33 +38,25 @@ def track_for_revision(ctx: context.RequestContext, revision: int) -> context.Re
         for record in (*latest.owed, *filter(None, (latest.record,)))
         if matches_revision(record, revision)
     ]
-    found = list(
-        {record.id: (name, record) for name, record in found}.values()
-    )  # the joint track may have a copy
+    found = list({record.id: (name, record) for name, record in found}.values())  # the joint track may have a copy
     found = [one for one in found if one[1].first_version.revision == revision] or found
     entry = next(
         (one for one in tracks.history_of_applications(ctx.state, ()) if one.version.revision == revision),
         None,
     )
-    if entry is not None and not any(
-        revision in {one.first_version.revision, one.own_revision} for _, one in found
-    ):
-        return (
-            tracks.context_for_history_entry(ctx, entry) if entry.applications else tracks.joint_context(ctx)
-        )
+    if entry is not None and not any(revision in {one.first_version.revision, one.own_revision} for _, one in found):
+        return tracks.context_for_history_entry(ctx, entry) if entry.applications else tracks.joint_context(ctx)
     if len({name for name, _ in found}) > 1:
-        raise ambiguity_error(
-            ctx, [record for _, record in found], f"revision {revision} carries several releases"
-        )
+        raise ambiguity_error(ctx, [record for _, record in found], f"revision {revision} carries several releases")
     return tracks.context_for_track(ctx, found[0][0], found[0][1].applications) if found else current(ctx)
 
 
 def current(ctx: context.RequestContext) -> context.RequestContext:
-    """Return the track of the oldest rollout in progress, or else of the oldest halted release, or else of the last change."""
+    """Return the track of the oldest rollout in progress, or else of the oldest halted release, or else of the last
+    change.
+    """
     state = ctx.state
-    running = [
-        (name, one) for name, latest in state.tracks.items() if (one := latest.in_progress) is not None
-    ]
+    running = [(name, one) for name, latest in state.tracks.items() if (one := latest.in_progress) is not None]
     halted = [
         (name, one)
         for name, latest in state.tracks.items()
@@ -79,9 +67,7 @@ def current(ctx: context.RequestContext) -> context.RequestContext:
         name, record = min(found, key=lambda one: one[1].first_version)
         return tracks.context_for_track(ctx, name, record.applications)
     ended = [(name, one) for name, latest in state.tracks.items() if (one := latest.record) is not None]
-    if (
-        recent := [one for one in ended if one[1].last_revision == state.version.revision]
-    ) and state.prepared is None:
+    if (recent := [one for one in ended if one[1].last_revision == state.version.revision]) and state.prepared is None:
         name, record = max(recent, key=lambda one: one[1].version)
         return tracks.context_for_track(ctx, name, record.applications)
     entry = state.rollouts.get(state.rollout)
@@ -98,11 +84,7 @@ def track_for_request(ctx: context.RequestContext, application: str, revision: i
     if not tracks.application_names(ctx.state):
         return tracks.context_for_application(ctx, application)
     if application:
-        return (
-            tracks.context_for_application(ctx, application)
-            if revision
-            else track_for_application(ctx, application)
-        )
+        return tracks.context_for_application(ctx, application) if revision else track_for_application(ctx, application)
     return track_for_revision(ctx, revision) if revision else current(ctx)
 
 

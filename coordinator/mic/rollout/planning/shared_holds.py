@@ -81,7 +81,9 @@ async def _position(
 
 
 async def _has_value(call: application_calls.Call, revision: int) -> bool:
-    """Return whether a revision may have the value of a call. A lost revision may, and so may one that is being committed."""
+    """Return whether a revision may have the value of a call. A lost revision may, and so may one that is being
+    committed.
+    """
     is_stored = revision in call.caller.ctx.state.records
     return not is_stored or await application_calls.value_in_revision(call, revision) == call.value
 
@@ -131,9 +133,7 @@ async def held_calls(ctx: context.RequestContext) -> list[HeldCall]:
     root = ctx.root
     if root.state.content.target is None:
         return []
-    found = await _find_held(
-        root, root.state, pending.with_restored_urgency(pending.changes_of(root, root.state))
-    )
+    found = await _find_held(root, root.state, pending.with_restored_urgency(pending.changes_of(root, root.state)))
     return [
         HeldCall(
             call,
@@ -178,9 +178,7 @@ async def hold_both_sides(ctx: context.RequestContext, state: mic_state.State) -
         target.restart_policy or objects.RestartPolicy(""),
         pending=pending.encode_changes(changes, state.document),
     )
-    parts = tuple(
-        _with_hold(one, server_lists.hold(ctx, held.get(one.name, ()))) for one in target.applications
-    )
+    parts = tuple(_with_hold(one, server_lists.hold(ctx, held.get(one.name, ()))) for one in target.applications)
     return write_back.with_target(state, msgspec.structs.replace(target, window=settings, applications=parts))
 
 

@@ -42,16 +42,13 @@ async def servers_due_to_switch(ctx: context.RequestContext) -> dict[str, set[na
     held = {_key(one.call) for one in await shared_holds.held_calls(ctx) if one.is_halted_jointly}
     for call in application_calls.in_state(ctx, ctx.state):
         for side in (one for one in call.sides if one.application in ctx.applications):
-            would_pass_hold = (
-                tracks.held_by_other_track(side.ctx).halts(side.server) and _key(call) not in held
-            )
+            would_pass_hold = tracks.held_by_other_track(side.ctx).halts(side.server) and _key(call) not in held
             if (
                 not would_pass_hold
                 and side.running < side.ctx.state.last_change.revision
                 and _needs_protection(side)
                 and (
-                    application_calls.runs_unknown_revision(side)
-                    or await application_calls.may_lack_value(call, side)
+                    application_calls.runs_unknown_revision(side) or await application_calls.may_lack_value(call, side)
                 )
             ):
                 result.setdefault(side.application, set()).add(side.name)
@@ -69,9 +66,7 @@ def _needs_protection(side: _Side) -> bool:
     if (restart := pending.restart_of(side.ctx, side.server)) is None:
         return True
     owed = restart.conditions
-    return not (
-        owed.period or restarts.overrides_halt(owed) or pending.is_suspended(owed) or _is_halted(side)
-    )
+    return not (owed.period or restarts.overrides_halt(owed) or pending.is_suspended(owed) or _is_halted(side))
 
 
 def _is_halted(side: _Side) -> bool:
@@ -115,8 +110,8 @@ async def staged_calls(ctx: context.RequestContext) -> list[Call]:
 async def _sides_delaying_undo(
     ctx: context.RequestContext, restored: expansion.Expanded
 ) -> dict[str, set[names.ServerId]]:
-    """For each application, return the servers on which the window of a later release would delay only that application's
-    return to the address or port of the `restored` document.
+    """For each application, return the servers on which the window of a later release would delay only that
+    application's return to the address or port of the `restored` document.
     """
     result: dict[str, set[names.ServerId]] = {}
     for call in application_calls.in_state(ctx, ctx.state):
@@ -132,23 +127,19 @@ async def _sides_delaying_undo(
 async def changes_after_undo(
     ctx: context.RequestContext, after: mic_state.State, undo: Policy
 ) -> list[tuple[objects.PendingChange, set[names.ServerId]]]:
-    """Return the pending changes that keep both sides of each call together, once an undo is active in the state `after`.
+    """Return the pending changes that keep both sides of each call together, once an undo is active in the state
+    `after`.
 
-    A joint undo starts both sides immediately. The undo of one application's release keeps the window in which both sides
-    return from a lost revision, although that window may have come from the release.
+    A joint undo starts both sides immediately. The undo of one application's release keeps the window in which both
+    sides return from a lost revision, although that window may have come from the release.
     """
     if undo.kind != restarts.REVERT or not ctx.applications:
         return []
     revision = after.version.revision
     if len(ctx.applications) > 1:
-        in_turn = objects.RestartConditions(
-            "", undo.keep, undo.keep_per, restarts.IMMEDIATE, forced=undo.forced
-        )
+        in_turn = objects.RestartConditions("", undo.keep, undo.keep_per, restarts.IMMEDIATE, forced=undo.forced)
         delayed = await _sides_delaying_undo(ctx, after.expanded)
-        return [
-            (objects.PendingChange(revision, in_turn, application=name), delayed[name])
-            for name in sorted(delayed)
-        ]
+        return [(objects.PendingChange(revision, in_turn, application=name), delayed[name]) for name in sorted(delayed)]
     return [
         (objects.PendingChange(revision, objects.RestartConditions(_common_window(call))), {side.server})
         for call in await waiting_calls(ctx)
@@ -160,8 +151,8 @@ async def changes_after_undo(
 async def windows_after_overwrite(
     ctx: context.RequestContext, lost: model.Document | None
 ) -> dict[tuple[str, str], set[names.ServerName]]:
-    """Return the servers that need a window, by application and window, so that both sides of a call return together from
-    the `lost` document. That document is None if it has not arrived.
+    """Return the servers that need a window, by application and window, so that both sides of a call return together
+    from the `lost` document. That document is None if it has not arrived.
     """
     result: dict[tuple[str, str], set[names.ServerName]] = {}
     expanded = None if lost is None else expansion.expand(lost)
@@ -188,9 +179,7 @@ def without_urgency(
         if owed.change.withdrawn or not restarts.overrides_halt(owed.change.conditions):
             yield owed
             continue
-        for name in (
-            (owed.change.application,) if owed.change.application else tracks.application_names(ctx.state)
-        ):
+        for name in (owed.change.application,) if owed.change.application else tracks.application_names(ctx.state):
             change = pending.copy_for_application(owed, name).change
             delayed = owed.servers.intersection(servers if name == application else ())
             yield pending.PendingChange(change, owed.servers - delayed)
@@ -214,9 +203,7 @@ class _Outcome:
             for name in tracks.application_names(ctx.state)
         }
         for own, proposal in releases:
-            self._changes |= dict.fromkeys(
-                own.applications, _changes_by_server(own, proposal, self._revision)
-            )
+            self._changes |= dict.fromkeys(own.applications, _changes_by_server(own, proposal, self._revision))
         self._documents = [
             one.document for _, proposal in releases for one in (proposal.document, proposal.staged) if one
         ]
@@ -248,9 +235,7 @@ class _Outcome:
             return "", ""
         unedited = maintenance_windows.of_site(self._active, site)
         edited = (
-            one
-            for one in self._documents
-            if site in one.sites and maintenance_windows.of_site(one, site) != unedited
+            one for one in self._documents if site in one.sites and maintenance_windows.of_site(one, site) != unedited
         )
         return owed.period, restarts.maintenance_window_text(owed, site, *edited, self._active)
 
@@ -260,12 +245,10 @@ class _Outcome:
         return first != second and own_text != other_text
 
     def _window_of_switch(self, call: Call, side: _Side) -> tuple[str, str]:
-        """Return the window in which a side gets the value of a call. An urgent change brings the value along immediately,
-        even if the side then waits for the window of a staged release that the change has passed.
+        """Return the window in which a side gets the value of a call. An urgent change brings the value along
+        immediately, even if the side then waits for the window of a staged release that the change has passed.
         """
-        is_taken_along = self.hurries(side) and any(
-            call.value_in(one) == call.value for one in self._activated
-        )
+        is_taken_along = self.hurries(side) and any(call.value_in(one) == call.value for one in self._activated)
         return ("", "") if is_taken_along else self.window_of(side)
 
 
@@ -306,8 +289,8 @@ def check(
 def check_leading_sides(
     ctx: context.RequestContext, leading: Sequence[tuple[Call, _Side]], releases: _Releases
 ) -> None:
-    """Reject a change that gives another window to the side that would follow one of the `followers.leading_sides`. Ending
-    the wait of that side is harmless, and an urgent change or an undo is never rejected.
+    """Reject a change that gives another window to the side that would follow one of the `followers.leading_sides`.
+    Ending the wait of that side is harmless, and an urgent change or an undo is never rejected.
     """
     requests = [proposal.request for _, proposal in releases]
     if not leading or any(one.options.urgent or one.kind in policy.UNDOS for one in requests):
@@ -339,23 +322,20 @@ async def check_staged(ctx: context.RequestContext, calls: Sequence[Call], relea
 async def _check_windows_of_last_stage(
     ctx: context.RequestContext, record: Record, proposals: Sequence[request.Proposal]
 ) -> None:
-    """Check the edited windows, which the last stage takes from the document again. The change may also move a role into an
-    application that has a window, so the references within one application count too.
+    """Check the edited windows, which the last stage takes from the document again. The change may also move a role
+    into an application that has a window, so the references within one application count too.
     """
     staged, active = await ctx.document(record.version.revision), ctx.state.expanded
     assert staged is not None
     edits = [
-        (staged, one.staged.document) if one.staged else (active.document, one.document.document)
-        for one in proposals
+        (staged, one.staged.document) if one.staged else (active.document, one.document.document) for one in proposals
     ]
 
     def window_after(role: expansion.PlacedRole) -> str:
         found = ((_window_in(old, role), _window_in(new, role)) for old, new in edits)
         return next((new for old, new in found if new != old), _window_in(staged, role))
 
-    difference = await plan.run_in_thread_if_large(
-        ctx.state, diff.difference, active.document, staged, ctx.catalogue
-    )
+    difference = await plan.run_in_thread_if_large(ctx.state, diff.difference, active.document, staged, ctx.catalogue)
     for pair in windows.changed_references(active, difference):
         caller, callee = pair
         owners = ({applications.of_role(new, one.name) for one in pair} for _, new in edits)
@@ -403,9 +383,7 @@ def check_new_values(ctx: context.RequestContext, proposal: request.Proposal) ->
             )
         is_exempt = proposal.request.options.replace or proposal.request.kind is not policy.Kind.APPLY
         if not is_exempt and sum(map(_is_halted, call.sides)) == 1:
-            raise errors.RefusedError(
-                f"{subject}, but a paused or stopped release holds one of them", hint=_CONTINUE
-            )
+            raise errors.RefusedError(f"{subject}, but a paused or stopped release holds one of them", hint=_CONTINUE)
 
 
 def _inherited_window(side: _Side, proposal: request.Proposal, outcome: _Outcome) -> str:
@@ -420,19 +398,15 @@ async def check_bypass(ctx: context.RequestContext, opened: Collection[str]) -> 
     for call in await waiting_calls(ctx):
         if (call.caller.application in opened) != (call.callee.application in opened):
             raise _separation_error(call, "to start both applications, omit --app and --revision")
-    if (
-        (record := ctx.root.state.latest_rollout.staged)
-        and record.policy.window
-        and not record.ignores_window
-    ):
+    if (record := ctx.root.state.latest_rollout.staged) and record.policy.window and not record.ignores_window:
         for call in await staged_calls(ctx):
             if (call.caller.application in opened) != (call.callee.application in opened):
                 raise _staged_error(_describe(call), record)
 
 
 async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> None:
-    """Reject an abort or a revert that leads to the state `after`, if it starts only one side of a waiting call. An undo
-    has no window and keeps the later changes, so its restarts take the new address or port along.
+    """Reject an abort or a revert that leads to the state `after`, if it starts only one side of a waiting call. An
+    undo has no window and keeps the later changes, so its restarts take the new address or port along.
     """
     if after.version == ctx.state.version or write_back.target_of(ctx.state).unconfirmed is not None:
         return  # nothing can prevent the withdrawal of a staged or an unconfirmed revision
@@ -441,9 +415,7 @@ async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> Non
         if side.application not in ctx.applications:
             return False
         restart = pending.restart_of(side.ctx, side.server, after)
-        return restart is None or (
-            not restart.conditions.period and restart.revision >= after.version.revision
-        )
+        return restart is None or (not restart.conditions.period and restart.revision >= after.version.revision)
 
     for call in await waiting_calls(ctx):
         if call.value_in(after.expanded) == call.value and switches(call.caller) != switches(call.callee):
@@ -462,20 +434,20 @@ def _common_window(call: Call) -> str:
 
 def _describe(call: Call) -> str:
     caller, callee = call.sides
-    return f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application}"
+    return (
+        f"{caller.placed.name} of the application {caller.application} and {callee.placed.name} of {callee.application}"
+    )
 
 
 def _separation_error(call: Call, hint: str, window: str = "") -> windows.CannotWaitError:
     return windows.CannotWaitError(
-        f"{_describe(call)} wait for the window {window or _common_window(call)} to switch to a new address or port together, "
-        "and this change would separate them",
+        f"{_describe(call)} wait for the window {window or _common_window(call)} to switch to a new address or port "
+        "together, and this change would separate them",
         hint=hint,
     )
 
 
-def _changes_by_server(
-    ctx: context.RequestContext, proposal: request.Proposal | None, revision: int
-) -> _Changes:
+def _changes_by_server(ctx: context.RequestContext, proposal: request.Proposal | None, revision: int) -> _Changes:
     """Return the pending changes of a track, once the proposal has become active as `revision`."""
     assert ctx.state.content.target is not None
     target, document = ctx.state.content.target.content, ctx.state.document
@@ -490,6 +462,4 @@ def _changes_by_server(
     elif proposal is not None and proposal.policy.forced:
         return {}
     hurried = () if proposal is None or not proposal.is_unchanged else proposal.hurried
-    return {
-        server: owed for server, owed in pending.by_server(target, document).items() if server not in hurried
-    }
+    return {server: owed for server, owed in pending.by_server(target, document).items() if server not in hurried}

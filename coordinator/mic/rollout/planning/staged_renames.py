@@ -9,9 +9,7 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
 
-async def conflicts(
-    ctx: context.RequestContext, new: model.Document, *, replaces: bool = False
-) -> tuple[str, ...]:
+async def conflicts(ctx: context.RequestContext, new: model.Document, *, replaces: bool = False) -> tuple[str, ...]:
     """Describe each staged release that the document `new` would stop. Such a release would have to alter the new
     reference, which belongs to another application. `replaces` says whether the change ends the release of its track.
     """

@@ -85,9 +85,7 @@ def with_steps(
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
     preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
-    template = rollout_record.Step(
-        version, document.digest, "", (), preconditions, policy.healthy_s, on_failure
-    )
+    template = rollout_record.Step(version, document.digest, "", (), preconditions, policy.healthy_s, on_failure)
     steps = [_step_for_cohort(template, cohort) for cohort in (*canaries, rest)]
     if requested and policy.stages[-1] != cohorts.REST:
         approved = (Precondition.APPROVAL, *preconditions)
@@ -110,9 +108,7 @@ def with_steps(
     )
 
 
-def _preconditions(
-    policy: rollout_record.Policy, is_gradual: bool, needs_download: bool
-) -> tuple[Precondition, ...]:
+def _preconditions(policy: rollout_record.Policy, is_gradual: bool, needs_download: bool) -> tuple[Precondition, ...]:
     return (
         *([Precondition.KEEP] if is_gradual else []),
         *([Precondition.WINDOW] if policy.window else []),
@@ -202,19 +198,14 @@ def warnings(
     """
     for message in () if plan.refusals else windows.call_warnings(ctx, policy, document, plan.difference):
         yield transition.RuleWarning("rollout", message)
-    if (
-        not policy.stages
-        or plan.refusals
-        or not (members := affected_servers(ctx, document, plan.difference))
-    ):
+    if not policy.stages or plan.refusals or not (members := affected_servers(ctx, document, plan.difference)):
         return
     if obstacle := _obstacle_to_stages(ctx.state.document, document, plan.difference, is_migration=False):
         if policy.lenient:
             yield transition.RuleWarning("stages", _stages_omitted_message(obstacle))
         return
     yield from (
-        transition.RuleWarning("stages", message)
-        for message in _unreachable_stage_warnings(ctx, policy, members)
+        transition.RuleWarning("stages", message) for message in _unreachable_stage_warnings(ctx, policy, members)
     )
     if new := sorted(document.sites.keys() - ctx.state.document.sites.keys()):
         message = f"new sites start their roles in the last stage: {wording.listing(new)}"
@@ -224,19 +215,18 @@ def warnings(
 def migration_warnings(
     ctx: context.RequestContext, policy: rollout_record.Policy, way: Sequence[migration_steps.Step]
 ) -> Iterator[str]:
-    """Yield a warning for each step of a migration that changes running programs without the protection of its stages."""
+    """Yield a warning for each step of a migration that changes running programs without the protection of
+    its stages.
+    """
     before, lenient = ctx.state.document, msgspec.structs.replace(policy, lenient=True)
     for number, step in enumerate(way if policy.stages else (), 1):
         roles = () if step.plan is None else step.plan.difference.roles
         if step.plan and any(one.action in {diff.RoleAction.RESTART, diff.RoleAction.HOT} for one in roles):
-            if obstacle := _obstacle_to_stages(
-                before, step.document, step.plan.difference, is_migration=True
-            ):
+            if obstacle := _obstacle_to_stages(before, step.document, step.plan.difference, is_migration=True):
                 yield f"in step {number}, {_stages_omitted_message(obstacle)}"
             elif members := affected_servers(ctx, step.document, step.plan.difference):
                 yield from (
-                    f"in step {number}, {message}"
-                    for message in _unreachable_stage_warnings(ctx, lenient, members)
+                    f"in step {number}, {message}" for message in _unreachable_stage_warnings(ctx, lenient, members)
                 )
         before = step.document
 
@@ -250,10 +240,11 @@ def _unreachable_stage_warnings(
 ) -> Iterator[str]:
     layout = cohorts.StageLayout(policy.stages, policy.lenient, policy.by_site)
     cause = "offline or frozen" if policy.skip_frozen else "offline"
-    for stage in cohorts.unreachable_stages(
-        layout, _mark_frozen_offline(ctx, policy, members), ctx.state.version
-    ):
-        yield f"the stage {stage} is omitted, because its servers are {cause}; they will not test the change before the other servers"
+    for stage in cohorts.unreachable_stages(layout, _mark_frozen_offline(ctx, policy, members), ctx.state.version):
+        yield (
+            f"the stage {stage} is omitted, because its servers are {cause}; they will not test the "
+            "change before the other servers"
+        )
 
 
 def _step_for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
@@ -335,12 +326,8 @@ def _servers_sharing_call(
     return {server for pair in pairs if changed.issuperset(pair) for server in pair if server}
 
 
-def _active_instance_servers(
-    ctx: context.RequestContext, difference: diff.Difference
-) -> set[names.ServerName]:
+def _active_instance_servers(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers that run the active instance of a standby group, if the change affects that instance."""
     changed = {change.role for change in difference.roles}
     instances = ctx.component(failover.FailoverState).instances
-    return {
-        server for (server, role), state in instances.items() if state == activity.ACTIVE and role in changed
-    }
+    return {server for (server, role), state in instances.items() if state == activity.ACTIVE and role in changed}

@@ -70,9 +70,7 @@ def check_proposal(ctx: context.RequestContext, proposal: request.Proposal) -> N
     if _is_own_track(ctx, team):
         return
     if others := sorted(set(proposal.applications) - team.applications):
-        raise deploy_rules.refusal(
-            team.applications, f"the change also alters {wording.listing(others)}", _ASK
-        )
+        raise deploy_rules.refusal(team.applications, f"the change also alters {wording.listing(others)}", _ASK)
     if joint is not None:
         raise deploy_rules.refusal(team.applications, f"{guards.describe(joint)} is in progress", _WAIT)
     raise deploy_rules.refusal(team.applications, "the change needs a joint release", _ASK)
@@ -107,14 +105,10 @@ async def check_steering(ctx: context.RequestContext, caller: context.Caller, ac
 
 async def waits_with(ctx: context.RequestContext, document: expansion.Expanded) -> platform_waits.Waits:
     """Return the servers that must wait with a team's `document`, for the platform or for the other side of a call."""
-    return dict(await followers.waits_for_calls(ctx, document)) | dict(
-        await platform_waits.waiting_servers(ctx)
-    )
+    return dict(await followers.waits_for_calls(ctx, document)) | dict(await platform_waits.waiting_servers(ctx))
 
 
-async def own_releases(
-    ctx: context.RequestContext, caller: context.Caller, records: list[Record]
-) -> list[Record]:
+async def own_releases(ctx: context.RequestContext, caller: context.Caller, records: list[Record]) -> list[Record]:
     """Return those of the `records` that the caller may control."""
     foreign = () if caller.team is None else await platform_waits.foreign_releases(ctx)
     return [one for one in records if one not in foreign]
@@ -174,9 +168,7 @@ async def _check_followers(
     if after.prepared is not None and waits:
         staged = after.prepared.record
         revisions += (
-            (expansion.expand(one.document), staged.revision)
-            for one in documents
-            if one.digest == staged.digest
+            (expansion.expand(one.document), staged.revision) for one in documents if one.digest == staged.digest
         )
     for document, revision in revisions:
         if following := await followers.servers_following_secret(ctx, waits, after, document, revision):
@@ -186,7 +178,9 @@ async def _check_followers(
 
 
 async def check_automatic_change(ctx: context.RequestContext, after: mic_state.State) -> None:
-    """Raise `RefusedError` if a waiting server would follow a team's release that the coordinator activates or reverts."""
+    """Raise `RefusedError` if a waiting server would follow a team's release that the coordinator activates
+    or reverts.
+    """
     if after.version != ctx.state.version:
         try:
             await _check_followers(ctx, frozenset((ctx.track,)), after)
@@ -200,9 +194,7 @@ async def is_within_grant(ctx: context.RequestContext, record: Record) -> bool:
     return is_granted and not await platform_waits.is_known_to_be_foreign(ctx, record)
 
 
-async def check_automatic_revert(
-    ctx: context.RequestContext, documents: Iterable[document_source.Prepared]
-) -> None:
+async def check_automatic_revert(ctx: context.RequestContext, documents: Iterable[document_source.Prepared]) -> None:
     """Raise `RefusedError` if the automatic revert of a section would do more than the team's own abort may do. A team
     can make its programs fail, and must not get back a grant that has been narrowed since the release.
     """
@@ -219,9 +211,7 @@ async def check_automatic_revert(
             ) from None
 
 
-async def _check_document(
-    ctx: context.RequestContext, team: context.Team, document: document_source.Prepared
-) -> None:
+async def _check_document(ctx: context.RequestContext, team: context.Team, document: document_source.Prepared) -> None:
     await _check_size(team, document, await _changed_sections(ctx, team.applications, document))
     if not composition.all_have_sources(await secret_pins.active_document(ctx), document):
         await _check_placements(ctx, team.applications, document)
@@ -249,16 +239,14 @@ async def _changed_sections(
     if await composition.changes_shared_part(active, document):
         changed |= {applications.DEFAULT}
     if others := sorted(changed - ({ctx.track} if ctx.track else own)):
-        parts = (
-            "the document outside `applications`" if one == applications.DEFAULT else one for one in others
-        )
+        parts = ("the document outside `applications`" if one == applications.DEFAULT else one for one in others)
         raise deploy_rules.refusal(own, f"it would also change {wording.listing(parts)}", _ASK)
     return changed
 
 
 def _changed_applications(old: model.Document, new: model.Document, own: frozenset[str]) -> frozenset[str]:
-    """Return the applications whose parts differ. Outside `own`, a mere difference in notation does not count. The active
-    document keeps its notation for as long as its source compiles to the same system.
+    """Return the applications whose parts differ. Outside `own`, a mere difference in notation does not count. The
+    active document keeps its notation for as long as its source compiles to the same system.
     """
     changed = application_parts.changed_applications(old, new)
     if applications.DEFAULT in changed and equivalence.same_system(
@@ -291,7 +279,9 @@ async def _check_compiled_roles(
 async def _check_placements(
     ctx: context.RequestContext, own: frozenset[str], document: document_source.Prepared
 ) -> None:
-    """Without both sources, an added, moved or removed role cannot be told from the undoing of a change of the platform."""
+    """Without both sources, an added, moved or removed role cannot be told from the undoing of a change of the
+    platform.
+    """
     new = await plan.run_in_thread_if_large(document, expansion.expand, document.document)
     if any(grant_fit.placements(ctx.state.expanded, name) != grant_fit.placements(new, name) for name in own):
         cause = "it would add, move or remove a role, and a revision has no source files"
@@ -301,19 +291,17 @@ async def _check_placements(
 async def _check_no_sso_secret(
     ctx: context.RequestContext, team: context.Team, document: document_source.Prepared
 ) -> None:
-    """Only the store names the client secret of single sign-on, so the compiler cannot keep it from a team's programs."""
+    """Only the store names the client secret of single sign-on, so the compiler cannot keep it from a
+    team's programs.
+    """
     name = (await sso.load(ctx.store) or sso.Settings()).secret_name
-    if any(
-        grants.owns_name(one, name) for one in team.applications
-    ) and name in await plan.run_in_thread_if_large(
+    if any(grants.owns_name(one, name) for one in team.applications) and name in await plan.run_in_thread_if_large(
         document, lambda: secret_references.newest_versions(expansion.expand(document.document))
     ):
         raise deploy_rules.refusal(team.applications, f"{name} is the client secret of single sign-on")
 
 
-async def _check_size(
-    team: context.Team, document: document_source.Prepared, sections: frozenset[str]
-) -> None:
+async def _check_size(team: context.Team, document: document_source.Prepared, sections: frozenset[str]) -> None:
     """The grant limits a section's content, but its comments would still fill the source that all teams share."""
     limit, size = limits.DOCUMENT_BYTES // grants.SHARE, sum(len(one.text.encode()) for one in document.texts)
     if size > limit:
@@ -332,12 +320,7 @@ def _is_disturbed(ctx: context.RequestContext, record: Record, after: mic_state.
     if later is None:
         return record.is_halted or not (record.is_replaceable or record in before.owed)
     successor = after.latest_rollout.staged
-    if (
-        successor is not None
-        and successor != before.staged
-        and successor.policy.has_replaced
-        and later.is_halted
-    ):
+    if successor is not None and successor != before.staged and successor.policy.has_replaced and later.is_halted:
         return True
     is_restaged = not record.activated and later.version != record.version
     return is_restaged or (later.state, later.ignores_window) != (record.state, record.ignores_window)
@@ -355,9 +338,7 @@ async def servers_left_waiting(
     waits, targets = await waits_with(ctx, after.expanded), ctx.convergence.targets
     instead, staged = platform_waits.hurried_servers(ctx, waits, after), after.latest_rollout.staged
     is_staged = staged is not None and staged != ctx.state.latest_rollout.staged and not proposal.passes
-    if (
-        is_staged
-    ):  # the controller activates the release later, so this transaction does not show all its effects
+    if is_staged:  # the controller activates the release later, so this transaction does not show all its effects
         instead |= _windows_after_activation(ctx, proposal.policy, proposal.document.document, waits)
         await _check_staged_calls(ctx, team, proposal)
     left, difference = {server: waits[server] for server in instead}, proposal.plan.difference
@@ -373,9 +354,7 @@ async def servers_left_waiting(
     return left
 
 
-async def _check_staged_calls(
-    ctx: context.RequestContext, team: context.Team, proposal: request.Proposal
-) -> None:
+async def _check_staged_calls(ctx: context.RequestContext, team: context.Team, proposal: request.Proposal) -> None:
     """Raise `NotAllowedError` if a stage could start a new call before the window of its other side."""
     document, policy = proposal.document.document, proposal.policy
     for server, wait in await followers.waits_for_calls(ctx, expansion.expand(document)):
@@ -407,9 +386,7 @@ def _separates_coupled_servers(
     waiting = {ctx.convergence.targets[server].name for server in left}
     moving = conditions.changed_servers(freezes.indivisible_changes(ctx, difference))
     calls = windows.changed_references(ctx.state.expanded, difference)
-    if moving & waiting or any(
-        (caller.server in waiting) != (callee.server in waiting) for caller, callee in calls
-    ):
+    if moving & waiting or any((caller.server in waiting) != (callee.server in waiting) for caller, callee in calls):
         return True
     rotating = rotations.servers_sharing_secret(ctx, difference, has_stages=False).union(
         *(
@@ -419,9 +396,7 @@ def _separates_coupled_servers(
         )
     )
     sites = {entry.site for entry in entries if entry.name in rotating and entry.name in waiting}
-    return any(
-        entry.site in sites and entry.name in rotating and entry.name not in waiting for entry in entries
-    )
+    return any(entry.site in sites and entry.name in rotating and entry.name not in waiting for entry in entries)
 
 
 async def unprotected_calls(
@@ -434,9 +409,7 @@ async def unprotected_calls(
     for name in caller.team.applications if caller.team is not None and calls else ():
         own = tracks.context_for_track(ctx, name)
         waits = await waits_with(own, own.state.expanded)
-        kept.update(
-            (name, own.convergence.targets[server].name) for server, wait in waits.items() if wait.window
-        )
+        kept.update((name, own.convergence.targets[server].name) for server, wait in waits.items() if wait.window)
     return [
         call
         for call in calls
@@ -464,9 +437,7 @@ def _hurry_error(
     return deploy_rules.refusal(own, f"it would hurry {describe_waits(ctx, waits)}", hint)
 
 
-def _entries_of(
-    ctx: context.RequestContext, record: Record, state: mic_state.State
-) -> list[pending.PendingChange]:
+def _entries_of(ctx: context.RequestContext, record: Record, state: mic_state.State) -> list[pending.PendingChange]:
     return [one for one in pending.changes_of(ctx, state) if one.change.revision == record.version.revision]
 
 

@@ -102,13 +102,10 @@ def only_waits_for_windows(ctx: context.RequestContext) -> bool:
         for server in owed.servers
     }
     unready = {convergence.Sync.APPLYING, convergence.Sync.LOST}
-    if any(
-        entry.name in immediate and view.facts[one].sync in unready for one, entry in view.targets.items()
-    ):
+    if any(entry.name in immediate and view.facts[one].sync in unready for one, entry in view.targets.items()):
         return False
     return any(
-        restart.conditions.period
-        or restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
+        restart.conditions.period or restart_status.frozen_until(ctx, restart.conditions, view.targets[server].site)
         for server, restart in pending.restarts_by_server(ctx).items()
     )
 
@@ -124,9 +121,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
         for server, facts in view.facts.items()
         if facts.links
         and facts.ack is not None
-        and (
-            facts.ack.code == messages.REPLICAS_DOWN or (settings is not None and settings.is_queued(server))
-        )
+        and (facts.ack.code == messages.REPLICAS_DOWN or (settings is not None and settings.is_queued(server)))
         and server in view.targets
     )
 
@@ -134,9 +129,7 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
 def awaited_window(ctx: context.RequestContext) -> str:
     """Return the window for which connected servers are waiting, or an empty string if none is waiting for one."""
     view = ctx.convergence
-    waiting = (
-        restart for server, restart in pending.restarts_by_server(ctx).items() if view.facts[server].links
-    )
+    waiting = (restart for server, restart in pending.restarts_by_server(ctx).items() if view.facts[server].links)
     return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
 
 
@@ -180,10 +173,7 @@ def changed_references(
         if change.placed is not None and (old := roles.get(change.role)) is not None and old.running:
             for reference, value in change.placed.references.items():
                 callee = roles.get(references.role_of(reference))
-                if (
-                    callee
-                    and old.references.get(references.with_role(reference, callee.name), value) != value
-                ):
+                if callee and old.references.get(references.with_role(reference, callee.name), value) != value:
                     yield old, callee
 
 
@@ -227,9 +217,7 @@ def call_warnings(
         roles, servers = {caller.name, callee.name}, {one.server for one in (caller, callee) if one.server}
         call = f"{caller.name} calls {callee.name}"
         if len(servers) > 1 and (caller.site != callee.site or roles & moving):
-            causes.setdefault("a role does not follow one that moves or runs at another site", set()).add(
-                call
-            )
+            causes.setdefault("a role does not follow one that moves or runs at another site", set()).add(call)
         elif roles & paired:
             causes.setdefault("a role does not follow the second instance of `standby_on`", set()).add(call)
         elif rules.window:  # following only ends the wait for a window
@@ -237,25 +225,29 @@ def call_warnings(
     involved = {server for _, servers in bound for server in servers}
     if older := set(known_versions.servers_lacking(ctx, features.FOLLOWED_CALLS, involved) if bound else ()):
         version = features.release(features.FOLLOWED_CALLS.since)
-        cause = f"an agent older than {version} does not follow the other side, and runs on {wording.listing(sorted(older))}"
+        cause = (
+            f"an agent older than {version} does not follow the other side, and runs on "
+            f"{wording.listing(sorted(older))}"
+        )
         causes[cause] = {call for call, servers in bound if servers & older}
     for cause, calls in causes.items():
         yield (
-            f"two applications may switch to a new address or port at different times ({wording.listing(sorted(calls))}), "
-            f"because {cause}; to switch them together, apply that part separately with --now"
+            "two applications may switch to a new address or port at different times "
+            f"({wording.listing(sorted(calls))}), because {cause}; to switch them together, apply that part "
+            "separately with --now"
         )
 
 
-def _window_of_role(
-    active: model.Document, document: model.Document, role: expansion.PlacedRole
-) -> tuple[str, str]:
+def _window_of_role(active: model.Document, document: model.Document, role: expansion.PlacedRole) -> tuple[str, str]:
     """Return the application of an active role, and the window in which the role starts the change to `document`."""
     name, site = applications.of_role(active, role.name), names.SiteName(role.site or "")
     return name, _own_window(active, document, name) or maintenance_windows.of_change(active, document, site)
 
 
 def check_system_wide(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject a change of the whole system that would ignore an application's own window, unless an option overrides it."""
+    """Reject a change of the whole system that would ignore an application's own window, unless an option
+    overrides it.
+    """
     options, documents = proposal.request.options, (ctx.state.document, proposal.document.document)
     is_overridden = options.at_once or options.urgent or options.window
     if proposal.applications or proposal.request.kind is not policy.Kind.APPLY or is_overridden:
@@ -281,7 +273,10 @@ def not_gradual_error(
     if len(addresses) > 1:
         current, written = addresses
         message += f"; the document gives {server} the address {written}, but {server} has {current}"
-        hint = f"if {server} was restored at {current}, the address in your file is outdated, so correct it; otherwise {hint}"
+        hint = (
+            f"if {server} was restored at {current}, the address in your file is outdated, so correct "
+            f"it; otherwise {hint}"
+        )
     return errors.RefusedError(message, hint=hint)
 
 
@@ -298,7 +293,8 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
     )
     if bound:
         raise errors.RefusedError(
-            f"the change cannot pass a waiting change that all its servers must start together, including {wording.listing(bound)}",
+            "the change cannot pass a waiting change that all its servers must start together, including "
+            f"{wording.listing(bound)}",
             hint="start the waiting change first with `tiercast rollout resume --now`",
         )
 

@@ -103,7 +103,9 @@ def own_nodes(
 def restore_conditions(
     ctx: context.RequestContext, state: mic_state.State, servers: Conditions
 ) -> tuple[pending.PendingChange, ...]:
-    """Return the pending changes of `state`, in which these servers have their earlier conditions for the active revision."""
+    """Return the pending changes of `state`, in which these servers have their earlier conditions for the active
+    revision.
+    """
     revision = state.version.revision
     others = (
         pending.PendingChange(entry.change, entry.servers.difference(servers))

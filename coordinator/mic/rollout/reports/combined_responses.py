@@ -1,4 +1,6 @@
-"""Combines the responses for the releases of one change. A field that can describe only one release describes the first."""
+"""Combines the responses for the releases of one change. A field that can describe only one release describes the
+first.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -24,7 +26,9 @@ def combine_applied(parts: Sequence[base.Applied]) -> base.Applied:
 
 
 def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Planned:
-    """Return the plan of a change that has several releases. `whole` describes the difference that they make together."""
+    """Return the plan of a change that has several releases. `whole` describes the difference that they
+    make together.
+    """
     return msgspec.structs.replace(
         whole,
         text=_text((one.applications, one.text) for one in parts),

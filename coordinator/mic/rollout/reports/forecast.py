@@ -95,9 +95,7 @@ async def _forecast(
     turns = turn_taking.TurnTaking(
         ctx.state.expanded,
         "" if record is None else record.policy.keep_per,
-        by_type=not kept_source.uses_tiercast2_rules(
-            ctx, () if proposal is None else proposal.document.texts
-        ),
+        by_type=not kept_source.uses_tiercast2_rules(ctx, () if proposal is None else proposal.document.texts),
     )
     for own, state in () if ctx.state.content.target is None else views:
         restarts = _without_overridden_release(await _restarts(own, state, proposal, revisions), proposal)
@@ -105,9 +103,7 @@ async def _forecast(
             if record is not None and proposal is not None and state.latest_rollout.staged is None:
                 document, target = proposal.document.document, _target(state)
                 activation = _target_with_freezes(own, target, state.document)
-                restarts = list(
-                    projection.reschedule(restarts, activation, document, is_prompt=len(record.steps) == 1)
-                )
+                restarts = list(projection.reschedule(restarts, activation, document, is_prompt=len(record.steps) == 1))
             if all(one.cause != forecast.RESCHEDULED for one in restarts):
                 continue
         grouped, more = await plan.run_in_thread_if_large(after, _group_restarts, restarts, turns)
@@ -160,13 +156,7 @@ async def _restarts(
     starts_migration = any(step.is_own for step in steps) or bool(proposal and proposal.migration_steps)
     if steps and steps[0].number == 1 and steps[0].is_own:
         staged = _first_step(after, steps.pop(0), revisions)
-    final = (
-        steps[-1].document
-        if steps
-        else after.document
-        if staged is None
-        else revisions.document(staged.revision)
-    )
+    final = steps[-1].document if steps else after.document if staged is None else revisions.document(staged.revision)
     standbys = {
         key
         for key, state in ctx.component(failover.FailoverState).instances.items()
@@ -288,9 +278,7 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     """Return the revision of a server that has not reported one since a recovery, or to this coordinator."""
     view, records = ctx.convergence, ctx.state.records
     ack, owed = view.facts[server].ack, pending.restart_of(ctx, server)
-    if same := [
-        number for number, record in records.items() if ack is not None and record.digest == ack.digest
-    ]:
+    if same := [number for number, record in records.items() if ack is not None and record.digest == ack.digest]:
         return same[0]
     before = (
         rollout_history.previous_revision(ctx, owed.changes[0])
@@ -316,9 +304,7 @@ async def _load(
     revisions.documents |= {state.content.digest: state.document for state in (before, after)}
     if proposal is not None:
         revisions.differences[before.content.digest, proposal.document.digest] = proposal.plan.difference
-        revisions.documents |= {
-            one.digest: one.document for one in (proposal.document, proposal.staged) if one
-        }
+        revisions.documents |= {one.digest: one.document for one in (proposal.document, proposal.staged) if one}
     targets = (_target(before), _target(after))
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
     revisions.digests |= {number: before.records[number].digest for number in {one.runs for one in servers}}
@@ -359,9 +345,7 @@ def _activation_target(
         objects.RevisionPointer(change.revision, names.Digest("")),
         conditions.restart_policy_for_activation(ctx, after, change),
     )
-    target = msgspec.structs.replace(
-        _target(after), active=active, prepared=None, early=None, window=restart_policy
-    )
+    target = msgspec.structs.replace(_target(after), active=active, prepared=None, early=None, window=restart_policy)
     return _target_with_freezes(ctx, target, change.document)
 
 
@@ -372,9 +356,7 @@ async def _staged(
     if record is None or not record.steps or record.activated or after.prepared is None:
         return None
     number = record.version.revision
-    difference = await plan.run_in_thread_if_large(
-        after, revisions.difference, after.version.revision, number
-    )
+    difference = await plan.run_in_thread_if_large(after, revisions.difference, after.version.revision, number)
     document = document_source.Prepared(
         revisions.document(number), after.prepared.body, revisions.digests[number], (), ()
     )
@@ -411,9 +393,7 @@ async def _later_steps(
     start = after.document if proposal and proposal.merged and not proposal.is_unchanged else None
     if not steps:
         destination, is_abort = documents.ends(migration)[1], migration.back and not migration.done
-        rest = await engine.plan_migration(
-            ctx, destination, migration.stranded, is_abort=is_abort, start=start
-        )
+        rest = await engine.plan_migration(ctx, destination, migration.stranded, is_abort=is_abort, start=start)
         steps = rest.steps
     previous = [start or ctx.state.document, *(step.document for step in steps)]
     for index, step in enumerate(steps):
@@ -438,10 +418,10 @@ async def _later_steps(
 
 
 def _without_added_roles(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
-    """Leave out the roles that an earlier step adds. The conditions of a restart look up roles in the active document."""
-    known = (
-        change for change in difference.roles if change.old is None or change.role in ctx.state.expanded.roles
-    )
+    """Leave out the roles that an earlier step adds. The conditions of a restart look up roles in the
+    active document.
+    """
+    known = (change for change in difference.roles if change.old is None or change.role in ctx.state.expanded.roles)
     return msgspec.structs.replace(difference, roles=tuple(known))
 
 
@@ -451,7 +431,9 @@ def _without_added_roles(ctx: context.RequestContext, difference: diff.Differenc
 def _without_overridden_release(
     found: list[projection.Restart], proposal: request.Proposal | None
 ) -> list[projection.Restart]:
-    """Keep a restart from taking along a staged release whose values on that server the change overrides, as a pin does."""
+    """Keep a restart from taking along a staged release whose values on that server the change overrides, as a pin
+    does.
+    """
     if proposal is None or (amendment := proposal.amendment) is None or (record := proposal.running) is None:
         return found
     overridden = amendment.difference.affected_servers - amendment.after.affected_servers
@@ -527,10 +509,7 @@ def uninterrupted_roles(
     return frozenset(
         change.role
         for change in proposal.plan.difference.roles
-        if change.old
-        and change.new
-        and change.old.server == change.new.server in waiting
-        and change.role not in listed
+        if change.old and change.new and change.old.server == change.new.server in waiting and change.role not in listed
     )
 
 

@@ -31,9 +31,7 @@ def for_restarts(
     """Yield the notes about the restarts that a change causes or moves, the most serious first."""
     moved = [one for one in found if one.cause not in {forecast.WAITING, forecast.HANDOVER}]
     documents = (ctx.state.document, after.document if proposal is None else proposal.document.document)
-    stopping = [
-        one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites
-    ]
+    stopping = [one for one in moved if one.server.online and one.stopped and one.server.site in documents[1].sites]
     yield from dict.fromkeys(
         note for document in documents for note in _replica_shortage_notes(ctx, stopping, document)
     )
@@ -51,7 +49,9 @@ def for_restarts(
         passing = proposal if proposal is not None and proposal.passes and not proposal.is_unchanged else None
         yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record, passing))
         if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
-            message = f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
+            message = (
+                f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
+            )
             outdated = urgent_fixes.outdated_sites(ctx)  # see `planning.returns` for all other sites
             waiting = (one for one in moved if one.earlier_window and one.is_changed)
             yield from _note(REVERT, message, (one for one in waiting if one.server.site in outdated))
@@ -80,28 +80,20 @@ def _replica_shortage_notes(
     ]
     if not stops:
         return
-    budget = replicas.restart_budget(
-        ctx, {name for _, own in stops for _, name in own}, expansion.expand(document)
-    )
+    budget = replicas.restart_budget(ctx, {name for _, own in stops for _, name in own}, expansion.expand(document))
     for one, own in stops:
         name = one.server.name
         restart = restart_gate.Restart(name, one.server.site, one.conditions, own)
         verdict = budget.verdict(restart)
         if isinstance(verdict, restart_gate.Wait):
-            yield forecast.Note(
-                KEEP, f"{name} does not restart until {verdict.subject} is ready (--keep)", (name,)
-            )
+            yield forecast.Note(KEEP, f"{name} does not restart until {verdict.subject} is ready (--keep)", (name,))
             continue
-        at_site = msgspec.structs.replace(
-            restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE)
-        )
+        at_site = msgspec.structs.replace(restart, conditions=objects.RestartConditions("", 1, replica_sets.SITE))
         for shortfall in list(budget.shortfalls(at_site)) or verdict.shortfalls:
             yield forecast.Note(LAST_REPLICA, f"the restart of {name} {shortfall}", (name,))
 
 
-def _secret_rotation_notes(
-    ctx: context.RequestContext, found: Sequence[projection.Restart]
-) -> Iterator[forecast.Note]:
+def _secret_rotation_notes(ctx: context.RequestContext, found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
     """Name the servers that the change does not affect, and that restart earlier because of a waiting rotation."""
     bound = rotations.servers_pulled_into_rotation(ctx, {one.server.name for one in found if one.is_changed})
     yield from _note(
@@ -132,17 +124,13 @@ def _postponing_program_notes(
     postponing, facts = replica_sets.postponing_roles(ctx.state.document), ctx.convergence.facts
     asking = [one for one in found if one.can_programs_postpone and not postponing.isdisjoint(one.stopped)]
     roles: set[names.RoleName] = {role for one in asking for role in one.stopped if role in postponing}
-    longest_s = max(
-        (replica_sets.max_postponement_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0
-    )
+    longest_s = max((replica_sets.max_postponement_s(ctx.state.expanded.roles[role]) for role in roles), default=0.0)
     message = f"programs on these servers can postpone their restart for up to {durations.format_duration(longest_s)}"
     yield from _note(BUSY, f"{message} (restart_when)", asking)
     busy = (
         one
         for one in asking
-        if one.server.id
-        and (ack := facts[one.server.id].ack)
-        and restarts.wait_reason(ack) is restarts.Reason.BUSY
+        if one.server.id and (ack := facts[one.server.id].ack) and restarts.wait_reason(ack) is restarts.Reason.BUSY
     )
     yield from _note(BUSY, "programs on these servers are busy now", busy)
 
@@ -156,11 +144,7 @@ def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterat
             yield f"these servers no longer get the whole release: {wording.listing(sorted(excluded))}"
     elif proposal.migration_steps and policy.stages:
         yield "each step is rolled out in stages if its changes allow that"
-    elif (
-        record is not None
-        and len(record.steps) > 1
-        and not (proposal.repeats_staged_rollout or proposal.passes)
-    ):
+    elif record is not None and len(record.steps) > 1 and not (proposal.repeats_staged_rollout or proposal.passes):
         used = {step.stage for step in record.steps}
         if dropped := [stage for stage in policy.stages if stage not in used]:
             yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
@@ -182,20 +166,14 @@ def _emptied_stage_notes(
     if old is None or new is None:
         return
     approval = rollout_record.Precondition.APPROVAL
-    for earlier, planned, step, following in zip(
-        old.steps, old.steps[1:], new.steps, new.steps[1:], strict=False
-    ):
+    for earlier, planned, step, following in zip(old.steps, old.steps[1:], new.steps, new.steps[1:], strict=False):
         if earlier.servers == step.servers or approval not in following.preconditions:
             continue
         outcome = f"so the rollout pauses before stage {following.stage}"
         if not step.servers:
-            yield forecast.Note(
-                STAGES, f"no server of stage {step.stage} tests {release} any more, {outcome}"
-            )
+            yield forecast.Note(STAGES, f"no server of stage {step.stage} tests {release} any more, {outcome}")
         elif approval not in planned.preconditions:
-            yield forecast.Note(
-                STAGES, f"stage {step.stage} no longer tests every program of {release}, {outcome}"
-            )
+            yield forecast.Note(STAGES, f"stage {step.stage} no longer tests every program of {release}, {outcome}")
 
 
 def _auto_revert_notes(record: rollout_record.Record, passing: request.Proposal | None) -> Iterator[str]:
@@ -204,11 +182,17 @@ def _auto_revert_notes(record: rollout_record.Record, passing: request.Proposal 
     subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
     reverted = f"{subject} is reverted, and its programs restart again or stop"
     if passing is not None and passing.policy.auto_revert and passing.plan.difference.roles:
-        yield f"if a server fails before it has been healthy for {durations.format_duration(passing.policy.healthy_s)}, this change is reverted"
+        yield (
+            f"if a server fails before it has been healthy for {durations.format_duration(passing.policy.healthy_s)}, "
+            "this change is reverted"
+        )
     if policy.auto_revert and passing is not None:
         yield f"the rollout of {subject} keeps its own automatic revert"
     elif policy.auto_revert:
-        yield f"if a server fails before it has been healthy for {durations.format_duration(policy.healthy_s)}, {reverted}"
+        yield (
+            "if a server fails before it has been healthy for "
+            f"{durations.format_duration(policy.healthy_s)}, {reverted}"
+        )
     if record.awaits_confirmation:
         yield f"unless you confirm within {durations.format_duration(policy.confirm_s)} of its start, {reverted}"
         if record.migration is not None and record.migration.total > 1:

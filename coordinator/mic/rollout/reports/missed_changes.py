@@ -49,9 +49,7 @@ async def unaffected_servers(
     state, view = ctx.state, tracks.context_for_track(ctx, application)
     if revision not in state.records:
         return set()
-    known = ctx.component(_Unaffected).section(
-        state.content.digest, state.records[revision].digest, application
-    )
+    known = ctx.component(_Unaffected).section(state.content.digest, state.records[revision].digest, application)
     unknown = [server for server in servers if server not in known]
     if unknown and (running := await health.expanded_revision(ctx, revision)) is not None:
         is_upgrade = release_labels.current(running.document) != release_labels.current(state.document)

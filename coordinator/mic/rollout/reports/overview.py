@@ -1,7 +1,8 @@
 """Describes which version of each application runs at which site, and what the sites wait for.
 
 A server reports a revision of the whole document. The version of an application in that revision is the last revision
-that changed the application. A site that runs an earlier version is current if the active version gives it the same roles.
+that changed the application. A site that runs an earlier version is current if the active version gives it the same
+roles.
 """
 
 import collections
@@ -38,9 +39,7 @@ class _Artifacts(dict[names.Digest, Mapping[str, tuple[str, ...]]]):
     """The result of `_artifact_names` for the stored revisions that have been described."""
 
 
-async def overview(
-    ctx: context.RequestContext, caller: context.Caller, request: api.Overview
-) -> api.ApplicationsView:
+async def overview(ctx: context.RequestContext, caller: context.Caller, request: api.Overview) -> api.ApplicationsView:
     """Describe the applications. Raises `NotFoundError` if the request names one that does not exist."""
     tracks.context_for_application(ctx, request.application)
     wanted = (request.application,) if request.application else tracks.application_names(ctx.state)
@@ -89,9 +88,7 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
             "application",
             revisions,
         ),
-        measurements.labelled_values(
-            "application_sites", "Number of sites by the state of an application", sites
-        ),
+        measurements.labelled_values("application_sites", "Number of sites by the state of an application", sites),
     )
 
 
@@ -111,12 +108,8 @@ class _ApplicationObserver:
         self._changes = [one.version for one in entries if not one.keeps_versions or one is entries[-1]]
         self.revision = self._changes[0].revision if self._changes else 0
         records = (one for latest in ctx.state.tracks.values() for one in (*latest.owed, latest.record))
-        self._records = [
-            one for one in records if one and one.steps and name in (one.applications or (name,))
-        ]
-        self.staged = [
-            one.first_version.revision for one in self._records if one.in_progress and not one.activated
-        ]
+        self._records = [one for one in records if one and one.steps and name in (one.applications or (name,))]
+        self.staged = [one.first_version.revision for one in self._records if one.in_progress and not one.activated]
         self.running: dict[str, set[names.Version]] = {}
         """For each site that `sites` has described, the stored revisions that its servers have reported."""
         self._behind: dict[names.Version, list[names.ServerId]] = collections.defaultdict(list)
@@ -168,14 +161,10 @@ class _ApplicationObserver:
         found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         for server, entry in targets.items():
-            (found if entry.name in hosts or server in self._former_hosts else others)[entry.site].append(
-                server
-            )
+            (found if entry.name in hosts or server in self._former_hosts else others)[entry.site].append(server)
         for sites in (one.sites for one in self.releases):
             found |= {
-                site: others[site]
-                for site in (*sites.running, *sites.waiting, *sites.failed)
-                if site not in found
+                site: others[site] for site in (*sites.running, *sites.waiting, *sites.failed) if site not in found
             }
         return tuple(self._site(site, servers) for site, servers in sorted(found.items()))
 
@@ -254,9 +243,7 @@ class _ApplicationObserver:
         facts = self._ctx.convergence.facts
         yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
         documents = (view.state.document, *filter(None, map(self._former_hosts.get, servers)))
-        zone = rollout_settings.timezone(
-            next((one for one in documents if site in one.sites), documents[0]), site
-        )
+        zone = rollout_settings.timezone(next((one for one in documents if site in one.sites), documents[0]), site)
         for restart in restarts:
             if until := restart_status.frozen_until(view, restart.conditions, site):
                 yield "freeze", until

@@ -38,17 +38,11 @@ async def unfinished_releases(ctx: context.RequestContext) -> tuple[stages.Relea
     return tuple(one for one in described if one.id == current or one.sites.waiting or one.sites.failed)
 
 
-async def all_unfinished_releases(
-    ctx: context.RequestContext, application: str = ""
-) -> tuple[stages.Release, ...]:
+async def all_unfinished_releases(ctx: context.RequestContext, application: str = "") -> tuple[stages.Release, ...]:
     """Describe the unfinished releases of all tracks, or those in which an application takes part, oldest first."""
     found = [one for own in tracks.busy_contexts(ctx) for one in await unfinished_releases(own)]
     wanted = (one for one in found if not application or application in (one.applications or (application,)))
-    return (
-        tuple(sorted(wanted, key=lambda one: one.revision))
-        if tracks.application_names(ctx.state)
-        else tuple(wanted)
-    )
+    return tuple(sorted(wanted, key=lambda one: one.revision)) if tracks.application_names(ctx.state) else tuple(wanted)
 
 
 async def limit_to_application(
@@ -116,9 +110,7 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
         await scopes.of_revision(ctx, entry.version.revision),
         ctx.state.records[entry.version.revision],
     )
-    own = next(
-        (one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None
-    )
+    own = next((one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None)
     attribution = faults.FailureAttributor(
         ctx.convergence,
         scope,
@@ -176,18 +168,10 @@ def _server_progress_states(
             yield stages.FAILED
         elif is_affected:
             result = attribution.verdict(server, now).health
-            yield (
-                stages.FAILED
-                if result in _FAILED
-                else stages.DONE
-                if result is _Health.HEALTHY
-                else stages.RUNNING
-            )
+            yield (stages.FAILED if result in _FAILED else stages.DONE if result is _Health.HEALTHY else stages.RUNNING)
 
 
-def _must_leave_later_revision(
-    ctx: context.RequestContext, server: names.ServerId, entry: records.Rollout
-) -> bool:
+def _must_leave_later_revision(ctx: context.RequestContext, server: names.ServerId, entry: records.Rollout) -> bool:
     """Return whether a canary of a withdrawn release still waits for its turn to return to the active revision."""
     restart, runs = pending.restart_of(ctx, server), pending.running_revision(ctx, server)
     return restart is not None and runs > entry.version.revision and runs in restart.changes
@@ -199,9 +183,7 @@ def _early_starting_servers(ctx: context.RequestContext) -> dict[names.ServerId,
     """
     active, target = ctx.state.last_change.revision, ctx.state.content.target
     result: dict[names.ServerName, set[int]] = {}
-    for server, listed in (
-        () if target is None else pending.by_server(target.content, ctx.state.document).items()
-    ):
+    for server, listed in () if target is None else pending.by_server(target.content, ctx.state.document).items():
         for application in {change.application for change in listed}:
             changes = [one for one in listed if one.revision <= active and one.application == application]
             owed = restarts.combine_conditions(change.conditions for change in changes)
@@ -216,19 +198,17 @@ def _early_starting_servers(ctx: context.RequestContext) -> dict[names.ServerId,
 async def _has_failed_by_changes(
     ctx: context.RequestContext, server: names.ServerId, revisions: Collection[int], entry: records.Rollout
 ) -> bool:
-    """Return whether a server has a new failure in a role that the active revision or one of the `revisions` affects."""
+    """Return whether a server has a new failure in a role that the active revision or one of the
+    `revisions` affects.
+    """
     facts, name = ctx.convergence.facts[server], ctx.convergence.targets[server].name
     roles = () if facts.ack is None or facts.sync is not _Sync.FAILED else facts.ack.roles
-    failed = {one.role for one in roles if one.outcome is not messages.Outcome.OK}.difference(
-        entry.already_failing
-    )
+    failed = {one.role for one in roles if one.outcome is not messages.Outcome.OK}.difference(entry.already_failing)
     if not failed:
         return False
     for revision in sorted({entry.version.revision, *revisions}):
         scope = await scopes.of_revision(ctx, revision)
-        if scope is None or any(
-            scope.servers_that_can_break_role(one, name, ctx.state.expanded) for one in failed
-        ):
+        if scope is None or any(scope.servers_that_can_break_role(one, name, ctx.state.expanded) for one in failed):
             return True
     return False
 
@@ -243,8 +223,4 @@ def _wait_reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     if restart.conditions.period and ack.code == messages.WINDOW_CLOSED:
         return stages.SCHEDULED
     is_halted = any(one.is_halted for one in ctx.root.state.unfinished_releases)
-    return (
-        stages.PAUSED
-        if is_halted and restarts.wait_reason(ack) is restarts.Reason.ROLLOUT
-        else stages.RUNNING
-    )
+    return stages.PAUSED if is_halted and restarts.wait_reason(ack) is restarts.Reason.ROLLOUT else stages.RUNNING

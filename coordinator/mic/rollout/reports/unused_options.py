@@ -57,11 +57,7 @@ async def _waiting_changes(ctx: context.RequestContext, proposal: request.Propos
     change, result = proposal.request, []
     views = [tracks.context_for_track(ctx, name) for name in change.other_applications]
     is_hurried = proposal.is_unchanged and proposal.hurried
-    if (
-        not is_hurried
-        and proposal.staged is not None
-        and proposal.requested.digest != proposal.document.digest
-    ):
+    if not is_hurried and proposal.staged is not None and proposal.requested.digest != proposal.document.digest:
         result.append(_STAGED + " and apply the whole document" * change.spares_joint_release)
     elif not is_hurried:
         views[:0] = [tracks.context_for_track(ctx, name) for name in sorted(ctx.applications)] or [ctx]
@@ -71,9 +67,7 @@ async def _waiting_changes(ctx: context.RequestContext, proposal: request.Propos
 
 def _describe_wait(ctx: context.RequestContext) -> str:
     """Name the release that waits for a window and its sites, or return an empty string."""
-    waiting = {
-        server: one for server, one in pending.restarts_by_server(ctx).items() if one.conditions.period
-    }
+    waiting = {server: one for server, one in pending.restarts_by_server(ctx).items() if one.conditions.period}
     if not waiting:
         return ""
     numbers = {release_names.name_of_awaited(ctx, one.revision, one.changes) for one in waiting.values()}

@@ -22,9 +22,7 @@ from coordinator.support import wording
 STAGE_NAMES = 10  # servers that a stage lists by name
 WAITED_NAMES = 50  # servers that a migration lists as blocking it
 SHOW_HISTORY = "run `tiercast history` to list the revisions"
-ACTIVATE = (
-    "activate the revision with `tiercast apply --prepared`, or withdraw it with `tiercast rollout abort`"
-)
+ACTIVATE = "activate the revision with `tiercast apply --prepared`, or withdraw it with `tiercast rollout abort`"
 _UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
 """The state shown for a rollout whose revision is active while the servers have not converged on it."""
 
@@ -36,9 +34,7 @@ def select_rollout(ctx: context.RequestContext, *, any_kind: bool) -> Record:
     state, record = ctx.state, ctx.state.latest_rollout.record
     if not any_kind:
         staged = (
-            record
-            if record and record.is_staged
-            else rollout_summaries.from_staged(state.latest_rollout.summaries)
+            record if record and record.is_staged else rollout_summaries.from_staged(state.latest_rollout.summaries)
         )
         if staged is None:
             raise errors.NotFoundError(
@@ -65,13 +61,9 @@ def _from_history(ctx: context.RequestContext) -> Record:
     prepared revision, because the coordinator stores no rollout record in these cases.
     """
     state, is_active = ctx.state, ctx.state.prepared is None
-    revision = (
-        state.records.get(state.last_change.revision) if state.prepared is None else state.prepared.record
-    )
+    revision = state.records.get(state.last_change.revision) if state.prepared is None else state.prepared.record
     if revision is None:
-        raise errors.NotFoundError(
-            "no revision is active", hint="run `tiercast status` to see the state of the system"
-        )
+        raise errors.NotFoundError("no revision is active", hint="run `tiercast status` to see the state of the system")
     version = names.Version(revision.generation, revision.revision)
     parent = names.Version(revision.generation, rollout_history.previous_revision(ctx, revision.revision))
     step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.convergence.targets))
@@ -122,9 +114,7 @@ async def is_done(ctx: context.RequestContext, record: Record) -> bool:
     return _UNFINISHED.get(await _outcome_of_own_change(ctx, record), record.state) is State.DONE
 
 
-async def poll_rollout(
-    ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
-) -> stages.StagesView:
+async def poll_rollout(ctx: context.RequestContext, _caller: context.Caller, request: stages.Look) -> stages.StagesView:
     """Handle a long poll for the current rollout: wait until the state has changed since `request.index`, then
     describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
@@ -137,9 +127,7 @@ async def current(ctx: context.RequestContext, *, any_kind: bool, application: s
     """Describe the `select_rollout` rollout, together with the unfinished releases of all applications or of one."""
     releases = await release_views.all_unfinished_releases(ctx, application)
     record = select_rollout(ctx, any_kind=any_kind)
-    described = describe_rollout(
-        ctx, record, any_kind=any_kind, outcome=await _outcome_of_own_change(ctx, record)
-    )
+    described = describe_rollout(ctx, record, any_kind=any_kind, outcome=await _outcome_of_own_change(ctx, record))
     return msgspec.structs.replace(described, releases=releases)
 
 
@@ -184,9 +172,7 @@ def describe_rollout(
         rollout=record.rollout if record.activated else "",
         outcome=outcome,
         waiting_for=waiting.code,
-        hint=ACTIVATE
-        if is_only_prepared(ctx, record)
-        else guards.scope_hint_to_release(waiting.hint, record),
+        hint=ACTIVATE if is_only_prepared(ctx, record) else guards.scope_hint_to_release(waiting.hint, record),
         by="site" if record.policy.by_site else "server",
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
@@ -195,21 +181,15 @@ def describe_rollout(
         applications=record.applications,
         downloads=usage.download_progress_by_site(ctx, ctx.convergence.targets),
         confirmation=None if record.confirmation is None else status.confirmation_view(ctx, record),
-        migration=None
-        if progress is None
-        else stages.Steps(record.id, progress.done, progress.total, progress.back),
+        migration=None if progress is None else stages.Steps(record.id, progress.done, progress.total, progress.back),
     )
 
 
 def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.WaitReason:
     if record.state is State.RUNNING:
-        waiting = (
-            ctx.rollout_progress.waiting
-        )  # from the servers' last reports, which may predate `resume --now`
+        waiting = ctx.rollout_progress.waiting  # from the servers' last reports, which may predate `resume --now`
         return (
-            msgspec.structs.replace(waiting, hint="")
-            if waiting.code == "window" and record.ignores_window
-            else waiting
+            msgspec.structs.replace(waiting, hint="") if waiting.code == "window" and record.ignores_window else waiting
         )
     if _completed_outcome(ctx, record) != convergence.RolloutState.RUNNING:
         return rollout_progress.WaitReason()
@@ -249,9 +229,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         and observation.is_released_to_server(ctx, record, server)
         and _has_started_revision(observed, record, server)
     ]
-    online = sum(
-        bool(observed.facts[server].links) and server not in observed.in_maintenance for server in servers
-    )
+    online = sum(bool(observed.facts[server].links) and server not in observed.in_maintenance for server in servers)
     total = len(servers if state is State.DONE else step.servers)  # a removed server is not offline
     planned = sum(not health.has_ever_connected(ctx, server) for server in servers)
     return stages.Stage(
@@ -282,9 +260,7 @@ async def poll_revision(
 ) -> base.RolloutView:
     """Return the response of `status.rollout`. For the active revision, add the progress of its own change."""
     entry = rollout_history.find(ctx, request.rollout)
-    if (
-        request.rollout != rollout_history.ACTIVE
-    ):  # the releases of other applications neither delay nor supersede it
+    if request.rollout != rollout_history.ACTIVE:  # the releases of other applications neither delay nor supersede it
         ctx = tracks.context_for_history_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
@@ -368,9 +344,7 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
         waits_for=tuple(_blocking(ctx, name, ids.get(name)) for name in blocking[:WAITED_NAMES]),
         left_out=max(0, len(blocking) - WAITED_NAMES),
         problem=waiting.text if waiting.code in {"error", "freeze"} else halted_because,
-        stranded=tuple(
-            name for name in progress.stranded if name in ids and not _has_converged(ctx, ids[name])
-        ),
+        stranded=tuple(name for name in progress.stranded if name in ids and not _has_converged(ctx, ids[name])),
         outdated=stale,
         index=long_poll.index(ctx),
         waiting_for=waiting.code,
@@ -385,9 +359,7 @@ def _has_converged(ctx: context.RequestContext, server: names.ServerId) -> bool:
     return facts is not None and facts.sync is convergence.Sync.CONVERGED
 
 
-def _blocking(
-    ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
-) -> base.Blocking:
+def _blocking(ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None) -> base.Blocking:
     if server is not None and server in ctx.convergence.targets:
         return status.blocking_server_view(ctx, server)
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
@@ -407,7 +379,5 @@ async def describe_prepared(
         )
     await prepare_status.poll_servers(ctx, prepared)
     if ctx.state.prepared is not prepared:
-        raise errors.NotFoundError(
-            f"revision {prepared.record.revision} is no longer prepared", hint=SHOW_HISTORY
-        )
+        raise errors.NotFoundError(f"revision {prepared.record.revision} is no longer prepared", hint=SHOW_HISTORY)
     return prepare_status.view(own, prepared)

@@ -85,13 +85,9 @@ def assign_to_stages(
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
-def unreachable_stages(
-    layout: StageLayout, members: Collection[AffectedServer], version: names.Version
-) -> list[str]:
+def unreachable_stages(layout: StageLayout, members: Collection[AffectedServer], version: names.Version) -> list[str]:
     """Return the named stages that a lenient layout omits although the change affects their servers."""
-    offline = {
-        selector for member in members if not member.online for selector in _matching_stage_selectors(member)
-    }
+    offline = {selector for member in members if not member.online for selector in _matching_stage_selectors(member)}
     if not layout.lenient or offline.isdisjoint(layout.stages):
         return []
     omitted = offline - {cohort.text for cohort in assign_to_stages(layout, members, version)}
@@ -109,21 +105,15 @@ def assign_upgrade_stages(
     others = [member for member in members if not member.last]
     is_lenient = layout.lenient or not any(member.online for member in others)
     *canaries, rest = assign_to_stages(msgspec.structs.replace(layout, lenient=is_lenient), others, version)
-    coordinators = sorted(
-        (one for one in members if one.last), key=lambda one: (one.name == leader, one.name)
-    )
+    coordinators = sorted((one for one in members if one.last), key=lambda one: (one.name == leader, one.name))
     later = [rest, *(records.Cohort(f"server:{one.name}", (one.id,)) for one in coordinators)]
     online = {member.id for member in members if member.online}
-    *earlier, last = [cohort for cohort in later if not online.isdisjoint(cohort.servers)] or [
-        records.Cohort(REST, ())
-    ]
+    *earlier, last = [cohort for cohort in later if not online.isdisjoint(cohort.servers)] or [records.Cohort(REST, ())]
     offline = (server for cohort in later if online.isdisjoint(cohort.servers) for server in cohort.servers)
     return (*canaries, *earlier, records.Cohort(last.text, (*last.servers, *offline))), len(canaries)
 
 
-def _stage_units(
-    members: Collection[AffectedServer], version: names.Version, *, by_site: bool
-) -> list[_Unit]:
+def _stage_units(members: Collection[AffectedServer], version: names.Version, *, by_site: bool) -> list[_Unit]:
     """Group the servers into the units that enter a stage together: single servers, or whole sites.
 
     The units are sorted by a hash (`effective.position`), so that a large stage can be sent to the servers as a
@@ -158,9 +148,7 @@ def _is_online(unit: _Unit) -> bool:
 
 def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> Sequence[_Unit]:
     if ":" in stage:
-        matches = [
-            unit for unit in remaining if any(stage in _matching_stage_selectors(member) for member in unit)
-        ]
+        matches = [unit for unit in remaining if any(stage in _matching_stage_selectors(member) for member in unit)]
         return _standbys_first(matches, len(matches))
     count = int(stage.removesuffix("%"))
     if stage.endswith("%"):

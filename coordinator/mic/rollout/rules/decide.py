@@ -56,7 +56,9 @@ class Server(msgspec.Struct, frozen=True):
     released: bool = False
     """Whether the server has been instructed to run the new revision."""
     healthy_s: float | None = None
-    """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
+    """The longest time for which the server was healthy on the new revision without a break, or None if it
+    never was.
+    """
     stops: tuple[tuple[names.RoleName, str], ...] = ()
     """The ready replicas that this server stops when it restarts, each with its replica set."""
     has_started: bool = False
@@ -216,11 +218,7 @@ def decide_owed(record: Record, observed: ObservedOwed) -> Finish | Stop | Rever
 
 def _is_hold_obsolete(record: Record, observed: Observed) -> bool:
     """Return whether a hold must end that an abort or a restore has left, although the rollout has no window."""
-    if (
-        record.policy.window
-        or record.state is not State.RUNNING
-        or observed.hold in {None, observed.owed_hold}
-    ):
+    if record.policy.window or record.state is not State.RUNNING or observed.hold in {None, observed.owed_hold}:
         return False
     if record.migration is None:
         return True
@@ -261,9 +259,7 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
             return objects.HeldServers.select(held, observed.reads_ranges)
     if len(blocked_ids) > limits.EARLY_SERVERS:
         return objects.HeldServers(everyone=True, for_replicas=True)
-    return objects.HeldServers(
-        servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted
-    )
+    return objects.HeldServers(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)
 
 
 def _current_step_servers(record: Record) -> tuple[names.ServerId, ...]:
@@ -276,9 +272,7 @@ def _current_step_servers(record: Record) -> tuple[names.ServerId, ...]:
 def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if record.awaits_confirmation and observed.confirm_by is not None and now >= observed.confirm_by:
         confirm_time = durations.format_duration(record.policy.confirm_s)
-        return Revert(
-            f"revision {record.version.revision} was not confirmed within {confirm_time}", is_expired=True
-        )
+        return Revert(f"revision {record.version.revision} was not confirmed within {confirm_time}", is_expired=True)
     if record.state is not State.RUNNING:
         return _while_halted(record, observed)
     if not observed.settled:
@@ -287,14 +281,10 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if step is None:
         return _decide_after_last_step(record, observed)
     decision = (
-        _check_for_failure(record, step, observed, now)
-        or observed.blocked
-        or _progress(record, step, observed, now)
+        _check_for_failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
     )
     if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
-        return Revert(
-            f"revision {record.first_version.revision} was reverted automatically: {decision.reason}"
-        )
+        return Revert(f"revision {record.first_version.revision} was reverted automatically: {decision.reason}")
     return decision
 
 
@@ -303,9 +293,7 @@ def _while_halted(record: Record, observed: Observed) -> Decision:
     updated, so that the site does not keep running two versions.
     """
     servers = list(observed.servers.values())
-    if failed := next(
-        (server for server in servers if server.released and server.health is Health.FAILED), None
-    ):
+    if failed := next((server for server in servers if server.released and server.health is Health.FAILED), None):
         return Wait("operator", str(failed))  # more recent than the reason in the record
     if record.state is State.PAUSED and observed.settled and observed.blocked is None:
         begun = _begun_sites(record, observed)
@@ -327,9 +315,7 @@ def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
             cause = gates[0].closed or wording.listing(blocking)
             hint = "to stop waiting for an offline server, apply the document again with `--strand SERVER`"
             can_skip = blocking and not any(gate.protects_data for gate in gates)
-            return Wait(
-                "migration", f"waiting until {gates[0].text} ({cause})", hint if can_skip else "", gates=gates
-            )
+            return Wait("migration", f"waiting until {gates[0].text} ({cause})", hint if can_skip else "", gates=gates)
         case steps.Refused(refusals):
             causes = (f"{refusal.rule}: {refusal.message}" for refusal in refusals)
             return Wait("error", wording.listing(causes, separator="; "), ABORT)
@@ -343,9 +329,7 @@ def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
             return Finish()
 
 
-def _check_for_failure(
-    record: Record, step: rollout_record.Step, observed: Observed, now: float
-) -> Stop | Wait | None:
+def _check_for_failure(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Stop | Wait | None:
     """Check whether a server that runs the new revision has failed. The servers of earlier steps are checked too."""
     for server in observed.servers.values():
         if not server.released:
@@ -356,17 +340,13 @@ def _check_for_failure(
             return Stop(str(server))
         is_late = now - max(server.since, observed.since) > DEADLINE_S
         if is_late and server.health in {Health.UPDATING, Health.LOST}:
-            return Stop(
-                f"{server}; not ready after {durations.format_duration(DEADLINE_S)} in stage {step.stage}"
-            )
+            return Stop(f"{server}; not ready after {durations.format_duration(DEADLINE_S)} in stage {step.stage}")
     return None
 
 
 def _progress(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Decision:
     is_last = record.step == len(record.steps) - 1
-    stage = [
-        observed.servers[server] for server in _current_step_servers(record) if server in observed.servers
-    ]
+    stage = [observed.servers[server] for server in _current_step_servers(record) if server in observed.servers]
     released = [server for server in observed.servers.values() if server.released]
     if lost := [server for server in released if server.health is Health.LOST]:
         return _wait_for("reconnect", lost, "to reconnect")
@@ -391,9 +371,7 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
     if unrepaired := _still_failing_server(stage):
         if record.retried and now - observed.since < RETRY_GRACE_S:
             return Wait("recovery", f"waiting for the recovery of {unrepaired}", SKIP, Skip((unrepaired.id,)))
-        return Stop(
-            f"{unrepaired}; the fault is older than the change, but no other server can test the change", True
-        )
+        return Stop(f"{unrepaired}; the fault is older than the change, but no other server can test the change", True)
     return _decide_stage_exit(step, stage, now, needs_proof=not is_last)
 
 
@@ -456,23 +434,17 @@ def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Se
 
 def _restart_request(record: Record, server: Server) -> restart_gate.Restart:
     policy, is_announced = record.policy, server.id in record.last_replicas
-    owed = objects.RestartConditions(
-        "", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced
-    )
+    owed = objects.RestartConditions("", policy.keep, policy.keep_per, policy.kind, ignores_offline=is_announced)
     return restart_gate.Restart(server.name, server.site, owed, server.stops)
 
 
-def _short_of(
-    record: Record, budget: restart_gate.DisruptionBudget, server: Server
-) -> restart_gate.Wait | None:
+def _short_of(record: Record, budget: restart_gate.DisruptionBudget, server: Server) -> restart_gate.Wait | None:
     """Return the replicas for which a server must wait, or None if it may restart."""
     verdict = budget.verdict(_restart_request(record, server))
     return verdict if isinstance(verdict, restart_gate.Wait) else None
 
 
-def _next_batch(
-    record: Record, observed: Observed, candidates: Sequence[Server]
-) -> tuple[names.ServerId, ...]:
+def _next_batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> tuple[names.ServerId, ...]:
     """Return the servers to update next. Servers of partly updated sites come first."""
     begun = _begun_sites(record, observed)
     ordered = sorted(candidates, key=lambda server: server.site not in begun)
@@ -481,9 +453,7 @@ def _next_batch(
     )
 
 
-def _trim_to_fit_target(
-    record: Record, observed: Observed, chosen: Sequence[Server]
-) -> tuple[names.ServerId, ...]:
+def _trim_to_fit_target(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
     """Shorten the list of `chosen` servers until it fits into the signed message that tells servers to update.
     Return the servers that fit.
 
@@ -503,9 +473,7 @@ def _trim_to_fit_target(
     return ()
 
 
-def encode_early_servers(
-    record: Record, observed: Observed, batch: Sequence[names.ServerId]
-) -> cohorts.Early:
+def encode_early_servers(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
     """Encode which servers run the new revision before it is active. These are the servers in `batch` and the
     servers of earlier batches. The result is compact, because it is sent to the servers.
     """
@@ -532,9 +500,7 @@ def _wait_for_window(record: Record, waiting: Sequence[Server]) -> Wait:
         return _wait_for("turn", due, "to restart in turn")
     sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)
     period = (
-        ""
-        if record.policy.window in {"", maintenance_windows.PER_SITE}
-        else f" ({record.policy.window} local time)"
+        "" if record.policy.window in {"", maintenance_windows.PER_SITE} else f" ({record.policy.window} local time)"
     )
     text = f"waiting for the maintenance window{period} of {sites}"
     hint = "to restart the waiting servers now, run `tiercast rollout resume --now`"

@@ -73,9 +73,7 @@ def _merge_keep_per(
     """Return where the replicas are counted, and whether that satisfies every section. Without a value, `keep` replicas
     stay up in the whole system and one at each site.
     """
-    scopes = [
-        (one.keep_per or ("site" if one.by == "site" else None), one.keep) for one in sections if one.keep
-    ]
+    scopes = [(one.keep_per or ("site" if one.by == "site" else None), one.keep) for one in sections if one.keep]
     distinct = {scope for scope, _ in scopes}
     if distinct == {"system"}:
         return "system", True
@@ -98,14 +96,9 @@ def _merge_stages(
         len({_unit(one, by_site=by_site) for one in members}),
     )
     canary = _named_canary(lists, members, by_site=by_site)
-    resolved = [
-        list(_resolve((canary, *stages[1:]) if stages[0] == "1" else stages, named, total))
-        for stages in lists
-    ]
+    resolved = [list(_resolve((canary, *stages[1:]) if stages[0] == "1" else stages, named, total)) for stages in lists]
     merged = sorted(itertools.chain(*resolved), key=lambda stage: (stage.size, stage.allowed is None))
-    needs_approval = [
-        own[-1].size for own, stages in zip(resolved, lists, strict=True) if stages[-1] != cohorts.REST
-    ]
+    needs_approval = [own[-1].size for own, stages in zip(resolved, lists, strict=True) if stages[-1] != cohorts.REST]
     if not _is_consistent(merged, named, total) or any(size < merged[-1].size for size in needs_approval):
         return None
     return (*dict.fromkeys(stage.text for stage in merged), *(() if needs_approval else (cohorts.REST,)))
@@ -134,10 +127,10 @@ def _divides_a_site(stages: Sequence[str], members: Sequence[cohorts.AffectedSer
     )
 
 
-def _named_canary(
-    lists: Sequence[Sequence[str]], members: Sequence[cohorts.AffectedServer], *, by_site: bool
-) -> str:
-    """Return the stage that stands for a single canary. It belongs to the first stage of the applications that name one."""
+def _named_canary(lists: Sequence[Sequence[str]], members: Sequence[cohorts.AffectedServer], *, by_site: bool) -> str:
+    """Return the stage that stands for a single canary. It belongs to the first stage of the applications that name
+    one.
+    """
     named = _named_units(members, by_site=by_site)
     firsts = [named[stages[0]] for stages in lists if stages[0] in named]
     ordered = sorted(members, key=lambda one: (not one.online, one.last, one.active, one.name))

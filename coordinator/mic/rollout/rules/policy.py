@@ -153,9 +153,7 @@ def check_options(kind: Kind, options: stage_types.Options) -> None:
     if options.keep is not None and options.keep < 0:
         raise errors.UsageError(f"the number of replicas to keep must not be negative, but is {options.keep}")
     if options.confirm_s and not CONFIRM_MIN_S <= options.confirm_s <= CONFIRM_MAX_S:
-        raise errors.UsageError(
-            f"the confirmation time must be between 5 s and 24 h, not {options.confirm_s:g} s"
-        )
+        raise errors.UsageError(f"the confirmation time must be between 5 s and 24 h, not {options.confirm_s:g} s")
 
 
 def resolve(
@@ -238,7 +236,9 @@ def unused_setting_warnings(kind: Kind, policy: Policy, situation: Situation) ->
     elif situation.overruled_teams:
         unused = ("auto_revert",)
         teams = wording.listing(situation.overruled_teams)
-        cause = f"only {teams} asks for it, and a team cannot undo more than its own section; pass --auto-revert to use it"
+        cause = (
+            f"only {teams} asks for it, and a team cannot undo more than its own section; pass --auto-revert to use it"
+        )
     else:
         return
     for name in () if kind in UNDOS else unused:
@@ -253,18 +253,14 @@ def keep_of(document: model.Document, *, implied: bool = True) -> objects.MinRea
     section = rollout_settings.of_document(document)
     if section == _DEFAULTS and document.rollout is None:
         return objects.MinReadyReplicas()
-    if rollout_settings.has_only_auto_revert(section) and not (
-        implied or rollout_settings.has_explicit_keep(document)
-    ):
+    if rollout_settings.has_only_auto_revert(section) and not (implied or rollout_settings.has_explicit_keep(document)):
         return objects.MinReadyReplicas()
     return objects.MinReadyReplicas(
         section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else "")
     )
 
 
-def _from_document(
-    value: _Value, default: _Value, override: PolicyValueSource | None = None
-) -> _Setting[_Value]:
+def _from_document(value: _Value, default: _Value, override: PolicyValueSource | None = None) -> _Setting[_Value]:
     """Return the document's value of a setting, unless `override` sets that value aside."""
     if value == default:
         return _Setting(default, PolicyValueSource.DEFAULT)
@@ -323,9 +319,7 @@ def _resolve_keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
     options = given.options
     if options.keep is not None:
         return _Setting(options.keep, PolicyValueSource.OPTION)
-    asks_for_turns = (
-        is_gradual or options.urgent or bool(options.keep_per) or given.situation.is_pin_or_rotation
-    )
+    asks_for_turns = is_gradual or options.urgent or bool(options.keep_per) or given.situation.is_pin_or_rotation
     if options.at_once and not asks_for_turns:
         return _Setting(0, PolicyValueSource.OPTION)
     if given.kind in UNDOS and given.situation.undone.replicas:
@@ -358,10 +352,7 @@ def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:
     situation = given.situation
     has_no_record = situation.passes_rollout and not situation.is_pin_or_rotation
     cannot_revert = (
-        has_no_record
-        or situation.joins_migration
-        or situation.is_irreversible
-        or bool(situation.overruled_teams)
+        has_no_record or situation.joins_migration or situation.is_irreversible or bool(situation.overruled_teams)
     )
     override = PolicyValueSource.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)

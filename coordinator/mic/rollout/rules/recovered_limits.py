@@ -22,22 +22,15 @@ _EARLIER_GENERATION = 0
 """The revision that a server counts as running while its revision dates from before a recovery."""
 
 
-def freezes_in_target(
-    target: objects.Target, known: Iterable[records.Hold], wall: float
-) -> tuple[records.Hold, ...]:
+def freezes_in_target(target: objects.Target, known: Iterable[records.Hold], wall: float) -> tuple[records.Hold, ...]:
     """Return the freezes in force according to a target. A freeze keeps its author and its reason if it is `known`."""
     # A target of release 0.4.0 lists only the freezes of the sites that owe a change.
     listed = (
-        target.freezes
-        if target.freezes is not None
-        else target.restart_policy.frozen
-        if target.restart_policy
-        else ()
+        target.freezes if target.freezes is not None else target.restart_policy.frozen if target.restart_policy else ()
     )
     stored = {(one.site, one.until): one for one in known if one.kind == holds.FREEZE}
     return tuple(
-        stored.get((site, freeze.until))
-        or records.Hold(holds.FREEZE, "", site, freeze.until, wall, AUTHOR, _REASON)
+        stored.get((site, freeze.until)) or records.Hold(holds.FREEZE, "", site, freeze.until, wall, AUTHOR, _REASON)
         for freeze in listed
         for site in freeze.sites or ("",)
         if freeze.until > wall
@@ -55,7 +48,9 @@ def recovered_holds(
 
 
 def is_halted(target: objects.Target) -> bool:
-    """Return whether a target holds servers back from its active revision, because a rollout is paused or has stopped."""
+    """Return whether a target holds servers back from its active revision, because a rollout is paused or
+    has stopped.
+    """
     return any(map(holds_back, _per_application_targets(target)))
 
 
@@ -72,12 +67,8 @@ def holds_back(target: objects.Target) -> bool:
     """Return whether the view of one track holds servers back from the active revision."""
     settings, prepared = target.restart_policy or objects.RestartPolicy(""), target.prepared
     is_staged = prepared is not None and prepared.revision > target.active.revision
-    if (
-        prepared is not None and is_staged and target.applications
-    ):  # the revision may belong to another application
-        is_staged = target.early is not None or any(
-            one.revision == prepared.revision for one in settings.pending or ()
-        )
+    if prepared is not None and is_staged and target.applications:  # the revision may belong to another application
+        is_staged = target.early is not None or any(one.revision == prepared.revision for one in settings.pending or ())
     return settings.hold.is_held_by_halted_rollout and not is_staged
 
 
@@ -89,9 +80,7 @@ def _joint_hold(target: objects.Target) -> objects.HeldServers:
     return hold if hold.is_held_by_halted_rollout and is_in_force else objects.HeldServers()
 
 
-def applications(
-    target: objects.Target, frozen: tuple[objects.Freeze, ...]
-) -> tuple[objects.Application, ...]:
+def applications(target: objects.Target, frozen: tuple[objects.Freeze, ...]) -> tuple[objects.Application, ...]:
     """Return the parts of the applications with which a target's active revision is issued again. The hold of a joint
     release stays a joint one, so that its applications can only be resumed together.
     """
@@ -119,9 +108,7 @@ def reissued_restart_policy(target: objects.Target) -> objects.RestartPolicy | N
     listed = target.restart_policy.pending
     return msgspec.structs.replace(
         target.restart_policy,
-        hold=target.restart_policy.hold
-        if is_halted(target) and not target.applications
-        else _joint_hold(target),
+        hold=target.restart_policy.hold if is_halted(target) and not target.applications else _joint_hold(target),
         pending=listed and tuple(one for one in listed if one.revision <= target.active.revision),
         queued=(),
         queued_ranges=b"",
@@ -149,21 +136,18 @@ def _canaries(
     lost: objects.Target, admissions: Mapping[names.ServerId, mirror.SignedAdmission]
 ) -> set[names.ServerName]:
     members = (signed.content for signed in admissions.values())
-    return {
-        one.name for one in members if effective.is_reached_by_staged_rollout(lost, one.server_id, one.site)
-    }
+    return {one.name for one in members if effective.is_reached_by_staged_rollout(lost, one.server_id, one.site)}
 
 
 def _with_calls_in_one_window(
     settings: objects.RestartPolicy, document: model.Document, canaries: Collection[names.ServerName]
 ) -> objects.RestartPolicy:
-    """Let a caller and its callee leave a staged joint release together, because that release may have changed an address
-    or a port. After a recovery, the window of every earlier change applies again, even if a canary had started that change.
+    """Let a caller and its callee leave a staged joint release together, because that release may have changed an
+    address or a port. After a recovery, the window of every earlier change applies again, even if a canary had started
+    that change.
     """
     ordered, roles = sorted(document.servers), expansion.expand(document).roles
-    listed = [
-        (one, restarts.selected_servers(one, ordered)) for one in settings.pending or () if not one.withdrawn
-    ]
+    listed = [(one, restarts.selected_servers(one, ordered)) for one in settings.pending or () if not one.withdrawn]
 
     def wait_of(role: expansion.PlacedRole) -> tuple[str, int]:
         name = document_applications.of_role(document, role.name)

@@ -87,9 +87,7 @@ async def compile_source(ctx: context.RequestContext, texts: _Texts) -> _Prepare
     return await pinning.resolve(ctx, await document_source.prepare_document(ctx, base.Source(files=files)))
 
 
-async def with_section(
-    ctx: context.RequestContext, current: _Texts, given: _Texts, application: str
-) -> _Prepared:
+async def with_section(ctx: context.RequestContext, current: _Texts, given: _Texts, application: str) -> _Prepared:
     """Compile the source `current` with one section from the source `given`, without pinning its artifacts. Raises
     `InvalidError` if the result has errors. The errors and the warnings point into the files that the user knows.
     """
@@ -108,11 +106,7 @@ async def with_section(
     except document_source.InvalidError as error:
         error.findings = await relocate(error.findings)
         raise
-    return (
-        msgspec.structs.replace(result, warnings=await relocate(result.warnings))
-        if result.warnings
-        else result
-    )
+    return msgspec.structs.replace(result, warnings=await relocate(result.warnings)) if result.warnings else result
 
 
 async def locate_finding(finding: findings.Finding, texts: _Texts, path: findings.Path) -> base.Fault:
@@ -126,9 +120,7 @@ async def changes_shared_part(old: _Prepared, new: _Prepared) -> bool:
     """Return whether a change alters anything that belongs to no application's section."""
     if application_parts.shared_parts_differ(old.document, new.document):
         return True
-    return all_have_sources(old, new) and SHARED in await section_history.differing_sections(
-        old.texts, new.texts
-    )
+    return all_have_sources(old, new) and SHARED in await section_history.differing_sections(old.texts, new.texts)
 
 
 async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Texts:
@@ -136,8 +128,7 @@ async def with_shared_edits(common: _Texts, one: _Texts, other: _Texts) -> _Text
     the edits conflict.
     """
     sections = (
-        await section_history.differing_sections(common, one)
-        | await section_history.differing_sections(common, other)
+        await section_history.differing_sections(common, one) | await section_history.differing_sections(common, other)
     ) - {SHARED}
     alike = [await splice_sections(texts, other, sections) for texts in (common, one)]
     files = await anyio.to_thread.run_sync(lambda: merging.merged_files(*alike, other))
@@ -171,17 +162,13 @@ async def transplant_change(
     is_upgrade = with_shared and release_labels.of_document(origin.document) != release_labels.of_document(
         common.document
     )
-    flat = release_labels.with_releases(
-        flat, release_labels.of_document((origin if is_upgrade else onto).document)
-    )
+    flat = release_labels.with_releases(flat, release_labels.of_document((origin if is_upgrade else onto).document))
     unrenamed, origins = flat, (onto.document, origin.document)
     flat = await plan.run_in_thread_if_large(onto, role_references.follow_renames, flat, origins)
     if not all_have_sources(onto, common, origin):
         return await validate_combination(ctx, flat, ())
     if SHARED not in await section_history.differing_sections(common.texts, onto.texts):
-        result = await validate_combination(
-            ctx, flat, await splice_sections(onto.texts, origin.texts, sections)
-        )
+        result = await validate_combination(ctx, flat, await splice_sections(onto.texts, origin.texts, sections))
         if flat is unrenamed:
             return result
         return await derived_source.with_source(ctx, result, [_name_text_pairs(result.texts)], origins)
@@ -204,9 +191,7 @@ async def transplant_change(
     )
 
 
-async def validate_combination(
-    ctx: context.RequestContext, document: model.Document, texts: _Texts
-) -> _Prepared:
+async def validate_combination(ctx: context.RequestContext, document: model.Document, texts: _Texts) -> _Prepared:
     """Return a combined document with its source files. Raises `OverlapError` if the document is invalid."""
     result = await document_source.prepare_generated(ctx, document, texts)
     reported = await document_source.validate_flat_document(ctx, result.document)
@@ -252,7 +237,8 @@ async def without_release(
     ctx: context.RequestContext, record: Record, undo: tuple[_Prepared, _Prepared], active: _Prepared
 ) -> _Prepared | None:
     """Return the active document with the parts that a release has replaced. `undo` holds the release's own document
-    and the one before. Return None if a later change has altered those parts too. Raises what `transplant_change` raises.
+    and the one before. Return None if a later change has altered those parts too. Raises what `transplant_change`
+    raises.
     """
     released, previous = undo
     if not all_have_sources(released, previous, active):
@@ -287,9 +273,7 @@ async def combined_staged_document(
     """Return the document that carries the staged releases of the other tracks. `own` is the document that the track of
     `ctx` is about to activate or prepare, or None if it withdraws its revision. Raises `RefusedError` if they conflict.
     """
-    others = [
-        latest.staged for name, latest in ctx.root.state.tracks.items() if name != ctx.track and latest.staged
-    ]
+    others = [latest.staged for name, latest in ctx.root.state.tracks.items() if name != ctx.track and latest.staged]
     active = await secret_pins.active_document(ctx)
     change = active, await document_source.load_stored_revision(ctx, others[0].version.revision)
     moved = {name for record in others for name in release_applications(ctx, record)}
@@ -299,9 +283,7 @@ async def combined_staged_document(
             ctx,
             "prepared document",
             (own and (own.digest, own.texts), change[1].digest, moved),
-            lambda: transplant_change(
-                ctx, own or active, change, moved, with_shared=with_shared, secrets=secrets
-            ),
+            lambda: transplant_change(ctx, own or active, change, moved, with_shared=with_shared, secrets=secrets),
         )
     except merging.OverlapError as overlap:
         raise errors.RefusedError(

@@ -1,4 +1,6 @@
-"""Warns if a change and an unfinished rollout edit the same grant. No plan shows grants, because only the source has them."""
+"""Warns if a change and an unfinished rollout edit the same grant. No plan shows grants, because only the source has
+them.
+"""
 
 from collections.abc import Collection
 
@@ -20,12 +22,7 @@ async def with_overlap_warning(
     """
     ends = ((), ()) if tracks.JOINT in ended else await kept_source.migration_files(ctx.root)
     for track, latest in ctx.root.state.tracks.items():
-        if (
-            (record := latest.staged)
-            and not record.migration
-            and track not in ended
-            and record.changes_shared_part
-        ):
+        if (record := latest.staged) and not record.migration and track not in ended and record.changes_shared_part:
             ends = (
                 await kept_source.files_of_revision(ctx, ctx.state.version.revision),
                 await kept_source.files_of_revision(ctx, record.version.revision),
@@ -35,9 +32,7 @@ async def with_overlap_warning(
         return requested
     before, after, new = [await kept_source.declared_grants(texts) for texts in versions]
     names = sorted(
-        name
-        for name in {*before, *after}
-        if len({one.get(name) for one in (before, after, new)}) == len(versions)
+        name for name in {*before, *after} if len({one.get(name) for one in (before, after, new)}) == len(versions)
     )
     if not names:
         return requested
@@ -46,7 +41,8 @@ async def with_overlap_warning(
         "warning",
         ("schema",),
         f"this change and the rollout in progress both edit the grant of {wording.listing(names)}, so the grant in "
-        "force may differ from your files; check it with `tiercast show`, and apply your files again when the rollout has ended",
+        "force may differ from your files; check it with `tiercast show`, and apply your files again "
+        "when the rollout has ended",
     )
     warning = await composition.locate_finding(finding, requested.texts, ())
     return msgspec.structs.replace(requested, warnings=(*requested.warnings, warning))

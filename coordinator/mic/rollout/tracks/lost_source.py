@@ -1,9 +1,9 @@
 """Separates the parts of applications although the active revision has no source files.
 
-Sites hold only the compiled document, so a revision that a recovery adopts from a site has no source. A new section is then
-compiled with the shared part of another source: the last stored one, or the whole document that the user has given. Only
-the application's roles are taken from the result, so an outdated section of another application changes nothing. The
-new revision has source files again as soon as either source describes all of it.
+Sites hold only the compiled document, so a revision that a recovery adopts from a site has no source. A new section is
+then compiled with the shared part of another source: the last stored one, or the whole document that the user has
+given. Only the application's roles are taken from the result, so an outdated section of another application changes
+nothing. The new revision has source files again as soon as either source describes all of it.
 
 A team's section is compiled only with the last active source, because that source holds the team's grant.
 """
@@ -74,9 +74,7 @@ async def with_section_of_team(
         cause = f"your file gives {application} other sites or shared variables than revision {revision}"
     if stored is None or cause:
         cause = f"the active revision has no source files, and {cause}"
-        raise deploy_rules.refusal(
-            frozenset((application,)), cause, f"ask an administrator to {_APPLY_WHOLE}"
-        )
+        raise deploy_rules.refusal(frozenset((application,)), cause, f"ask an administrator to {_APPLY_WHOLE}")
     result = await _compile_section(ctx, application, given, (stored, f"revision {revision}"), None)
     documents = stored.document, active.document, result.document
     undone = await plan.run_in_thread_if_large(
@@ -119,9 +117,7 @@ async def _possible_platform_change(ctx: context.RequestContext, application: st
 
 
 def _unknown_change_error(application: str, change: str) -> errors.NotAllowedError:
-    cause = (
-        f"a revision has no source files, and the request would undo {change}, which may be the platform's"
-    )
+    cause = f"a revision has no source files, and the request would undo {change}, which may be the platform's"
     return deploy_rules.refusal(frozenset((application,)), cause, _ASK)
 
 
@@ -154,9 +150,7 @@ async def _compile_section(
             return await pinning.resolve(ctx, candidate)
     located = tuple(warning for warning in compiled.warnings if warning.file)
     return document_source.with_warning(
-        await pinning.resolve(
-            ctx, msgspec.structs.replace(result, generated=compiled.generated, warnings=located)
-        ),
+        await pinning.resolve(ctx, msgspec.structs.replace(result, generated=compiled.generated, warnings=located)),
         f"the active revision has no source files, so {application} is compiled with the sites and shared variables of "
         f"{origin}; check that the plan shows only your change",
         _APPLY_WHOLE,
@@ -182,17 +176,15 @@ async def with_roles_of_revision(ctx: context.RequestContext, application: str, 
 async def without_staged(
     ctx: context.RequestContext, requested: _Prepared, staged: Iterable[Record]
 ) -> tuple[_Prepared, list[Record]]:
-    """Return a document without those of the `staged` releases that it merely contains, and the records of those releases.
-    The compiled documents are compared, so the result has no source files if it lacks a release.
+    """Return a document without those of the `staged` releases that it merely contains, and the records of those
+    releases. The compiled documents are compared, so the result has no source files if it lacks a release.
     """
     active, repeated = await secret_pins.active_document(ctx), []
     result = await secret_pins.pin_secrets(ctx, requested, ())
     for record in staged:
         release = await composition.staged_document(ctx, record)
         owners = composition.release_applications(ctx, record)
-        with contextlib.suppress(
-            merging.OverlapError, msgspec.ValidationError
-        ):  # the change depends on the release
+        with contextlib.suppress(merging.OverlapError, msgspec.ValidationError):  # the change depends on the release
             flat = await plan.run_in_thread_if_large(
                 result, _without_release, result.document, active.document, release.document, owners
             )
@@ -246,8 +238,8 @@ def _without_release(
 
 
 def _with_same_copies(document: model.Document, others: Sequence[model.Document]) -> model.Document:
-    """Copy a parameter from a role's template if the role has its own copy in another document. The compiler copies whole
-    parameters, so a merge would otherwise mistake the release's value in a new copy for an edit.
+    """Copy a parameter from a role's template if the role has its own copy in another document. The compiler copies
+    whole parameters, so a merge would otherwise mistake the release's value in a new copy for an edit.
     """
     roles = dict(document.roles)
     for name, role in document.roles.items():
@@ -283,9 +275,7 @@ async def _with_active_sections(ctx: context.RequestContext, last: _Texts, given
             return texts
     if declared:
         raise _lost_error("and the sections in your file differ from the active applications")
-    raise _lost_error(
-        "and your file lacks the sections of the applications, which no stored source has either"
-    )
+    raise _lost_error("and your file lacks the sections of the applications, which no stored source has either")
 
 
 async def _compile(ctx: context.RequestContext, texts: _Texts) -> _Prepared | None:

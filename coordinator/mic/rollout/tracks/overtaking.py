@@ -34,7 +34,9 @@ from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
 _Prepared = document_source.Prepared
-_NO_SOURCE = "your edit cannot be separated from the lines that the rollout changes, so a revision will have no source files"
+_NO_SOURCE = (
+    "your edit cannot be separated from the lines that the rollout changes, so a revision will have no source files"
+)
 _APPLY_AGAIN = "apply your complete source again when the rollout has ended"
 
 
@@ -78,14 +80,10 @@ def overtakes_applications(
     difference: diff.Difference,
 ) -> bool:
     """Return whether a joint change passes staged rollouts of the applications that it concerns."""
-    staged = [
-        one for one in routing.concurrent_rollouts(ctx, change.applications).values() if not one.activated
-    ]
+    staged = [one for one in routing.concurrent_rollouts(ctx, change.applications).values() if not one.activated]
     if not staged or not change.applications or change.options.replace:
         return False
-    is_addition = _may_be_addition(staged[0], change) and _only_adds(
-        ctx, staged[0], document.document, difference
-    )
+    is_addition = _may_be_addition(staged[0], change) and _only_adds(ctx, staged[0], document.document, difference)
     return is_addition or bypasses_running_rollout(staged[0], change)
 
 
@@ -108,9 +106,7 @@ def _only_adds(
     if any(change.action is not diff.RoleAction.START for change in difference.roles):
         return False
     in_service = ctx.state.expanded.by_server
-    sites = {
-        one.site for change in difference.roles for one in change.new_locations if in_service.get(one.server)
-    }
+    sites = {one.site for change in difference.roles for one in change.new_locations if in_service.get(one.server)}
     if record.is_replaceable:
         return not sites
     owners = {applications.of_role(document, one.role) for one in difference.roles}
@@ -155,9 +151,7 @@ async def separate_from_rollout(
         now = requested
     # The compiler copies a whole parameter into each role that differs from its template. A merge of compiled
     # documents would therefore mistake the rollout's value in such a copy for a part of this change.
-    is_compiled = kept_source.is_source(requested.texts) and kept_source.contents_differ(
-        active.texts, requested.texts
-    )
+    is_compiled = kept_source.is_source(requested.texts) and kept_source.contents_differ(active.texts, requested.texts)
     if now is not None and later is not None and (overlap or is_compiled):
         now = await plan.run_in_thread_if_large(now, with_former_site_names, ctx, now)
         later = await plan.run_in_thread_if_large(later, with_former_site_names, ctx, later)
@@ -177,9 +171,7 @@ async def separate_from_rollout(
             later = msgspec.structs.replace(later, texts=staged.texts)
         if is_compiled and not now.texts and now.document.applications != active.document.applications:
             # `--app` replaces a section of the active source, so that source must not be lost.
-            raise merging.OverlapError(
-                "this change moves values that the rollout modifies into an application"
-            )
+            raise merging.OverlapError("this change moves values that the rollout modifies into an application")
     await merging.check_groups(ctx, now.document, later.document)
     now = await _with_merged_source(ctx, now, staged, active, requested)
     later = await _with_merged_source(ctx, later, active, staged, requested)
@@ -201,9 +193,7 @@ def _with_versions(
     return secret_pins.pin_from_origins(ctx, later, (now.document, staged.document), rotations)
 
 
-async def _with_merged_source(
-    ctx: context.RequestContext, merged: _Prepared, *versions: _Prepared
-) -> _Prepared:
+async def _with_merged_source(ctx: context.RequestContext, merged: _Prepared, *versions: _Prepared) -> _Prepared:
     return await merging.with_merged_source(ctx, merged, *((one.texts, one.document) for one in versions))
 
 
@@ -220,13 +210,7 @@ async def rollback_overlaps_staged(
 ) -> bool:
     """Return whether a rollback that the staged rollout blocks would be rejected with `--urgent` too."""
     record, options = ctx.state.latest_rollout.staged, change.options
-    if (
-        record is None
-        or not change.is_rollback
-        or change.withdraws_release
-        or options.urgent
-        or options.replace
-    ):
+    if record is None or not change.is_rollback or change.withdraws_release or options.urgent or options.replace:
         return False
     try:
         await separate_from_rollout(ctx, record, requested, requested.generated)
@@ -242,9 +226,7 @@ async def _separate_sources(
     warnings about the request that still apply.
     """
     if pinned := await pins.add_to_both(ctx, active, staged, requested):
-        return *pinned, tuple(
-            one for one in requested.warnings if one.message != document_source.SOURCE_NOT_STORED
-        )
+        return *pinned, tuple(one for one in requested.warnings if one.message != document_source.SOURCE_NOT_STORED)
     now = await _merge_and_compile_sources(ctx, staged, active, requested)
     return now, await _merge_and_compile_sources(ctx, active, staged, requested), requested.warnings
 
@@ -276,13 +258,9 @@ async def _merge_and_compile_sources(
     variables that end up in the same parameter. Return None if the edits conflict. The result has no source
     files if those refer to a role by a name that the other edit has replaced.
     """
-    if files := await plan.run_in_thread_if_large(
-        other, merging.merged_files, common.texts, one.texts, other.texts
-    ):
+    if files := await plan.run_in_thread_if_large(other, merging.merged_files, common.texts, one.texts, other.texts):
         with contextlib.suppress(errors.TiercastError):
-            merged = await pinning.resolve(
-                ctx, await document_source.prepare_document(ctx, base.Source(files=files))
-            )
+            merged = await pinning.resolve(ctx, await document_source.prepare_document(ctx, base.Source(files=files)))
             origins = common.document, one.document, other.document
             document = await plan.run_in_thread_if_large(
                 merged, role_references.follow_renames, merged.document, origins
@@ -299,7 +277,9 @@ async def _validate_and_attach_source(
     origins: tuple[model.Document, ...],
     *candidates: _Prepared | None,
 ) -> _Prepared:
-    """Validate a document that was merged from `origins`, and give it the files of the first candidate that describes it."""
+    """Validate a document that was merged from `origins`, and give it the files of the first candidate that describes
+    it.
+    """
     findings = await plan.run_in_thread_if_large(ctx.state, validation.validate, document, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise merging.OverlapError(f"this change cannot be separated from the rollout: {error.message}")
@@ -365,17 +345,13 @@ async def documents_undoing_owed_release(
     return document, staged
 
 
-async def _separate_undo(
-    ctx: context.RequestContext, record: Record, undo: _Prepared
-) -> tuple[_Prepared, _Prepared]:
-    """Return the two documents of `separate_from_rollout` for the undo of an earlier release. If the staged rollout renames
-    a role again, the role keeps that name in the rollout's document.
+async def _separate_undo(ctx: context.RequestContext, record: Record, undo: _Prepared) -> tuple[_Prepared, _Prepared]:
+    """Return the two documents of `separate_from_rollout` for the undo of an earlier release. If the staged rollout
+    renames a role again, the role keeps that name in the rollout's document.
     """
     active, staged = await secret_pins.active_document(ctx), await composition.staged_document(ctx, record)
     origins = active.document, undo.document, staged.document
-    if not (
-        superseded := await plan.run_in_thread_if_large(active, role_references.renamed_by_both, *origins)
-    ):
+    if not (superseded := await plan.run_in_thread_if_large(active, role_references.renamed_by_both, *origins)):
         return await separate_from_rollout(ctx, record, undo, ())
     result, overlap = await plan.run_in_thread_if_large(
         undo, merge.merge_with_conflicts, active.document, staged.document, active.document, undo.document
@@ -392,9 +368,7 @@ async def _separate_undo(
     return now, await plan.run_in_thread_if_large(later, _with_versions, ctx, later, now, staged, ())
 
 
-async def _check_secret_versions_exist(
-    ctx: context.RequestContext, record: Record, document: _Prepared
-) -> None:
+async def _check_secret_versions_exist(ctx: context.RequestContext, record: Record, document: _Prepared) -> None:
     """Raise `RefusedError` if an undo returns to a version of a secret that has been removed since."""
     if not secret_references.may_be_in(document.body):
         return
@@ -407,7 +381,8 @@ async def _check_secret_versions_exist(
         name for name, pin in earlier.items() if name not in stored or not stored[name].version_by_pin(pin)
     ):
         raise errors.RefusedError(
-            f"revision {record.first_version.revision} cannot be undone, because the earlier value of {wording.listing(lost)} is no longer stored",
+            f"revision {record.first_version.revision} cannot be undone, because the earlier value of "
+            f"{wording.listing(lost)} is no longer stored",
             hint="set the secret again with `tiercast secret put`",
         )
 
@@ -438,9 +413,7 @@ async def _try_undo_only_this_rollout(
             result, overlap = await plan.run_in_thread_if_large(
                 previous, merge.merge_with_conflicts, own, winner.document, own, other.document
             )
-            flat = _with_uniform_tiercast_release(
-                versioned, role_references.without_roles(result.goal, superseded)
-            )
+            flat = _with_uniform_tiercast_release(versioned, role_references.without_roles(result.goal, superseded))
             merged = await _validate_and_attach_source(ctx, flat, origins, previous, from_sources)
             # A later change may have moved a secret's version from a template into its roles, which the merge keeps.
             merged = await plan.run_in_thread_if_large(

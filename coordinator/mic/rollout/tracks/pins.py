@@ -1,4 +1,6 @@
-"""Recognises a pin, which is a change of nothing but the variables of single sites, and writes it into other sources."""
+"""Recognises a pin, which is a change of nothing but the variables of single sites, and writes it into
+other sources.
+"""
 
 import anyio.to_thread
 
@@ -26,9 +28,7 @@ async def find_edits(active: _Texts, staged: _Texts, requested: _Texts) -> site_
     """Return the edits of a pin that is based on the active or the staged source, or nothing for any other change."""
     if not all(map(kept_source.is_source, (active, staged, requested))):
         return {}
-    return await anyio.to_thread.run_sync(
-        site_variables.find_edits, _files(active), _files(staged), _files(requested)
-    )
+    return await anyio.to_thread.run_sync(site_variables.find_edits, _files(active), _files(staged), _files(requested))
 
 
 async def is_pin_revision(ctx: context.RequestContext, revision: int) -> bool:
@@ -59,7 +59,8 @@ async def servers_waiting_for_pin(
 async def only_waiting_application(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> str:
-    """Return the application whose pin an urgent request for the unchanged whole document must mean, or an empty string.
+    """Return the application whose pin an urgent request for the unchanged whole document must mean, or an empty
+    string.
 
     The pin must be the caller's, and no other application may wait. A request that has itself made a later change is
     only being run again. If a release is staged or halted, the request might mean that release, or would override it.
@@ -68,17 +69,11 @@ async def only_waiting_application(
     if any(one.is_halted or not one.activated for one in releases):
         return ""
     views = (tracks.context_for_track(ctx, name) for name in tracks.application_names(ctx.state))
-    waiting = [
-        one
-        for one in views
-        if any(owed.conditions.period for owed in pending.restarts_by_server(one).values())
-    ]
+    waiting = [one for one in views if any(owed.conditions.period for owed in pending.restarts_by_server(one).values())]
     if len(waiting) != 1 or (pin := ctx.state.rollouts.get(waiting[0].state.rollout)) is None:
         return ""
     later = (one for one in ctx.state.rollouts.values() if one.version > pin.version)
-    if pin.author != caller.name or (
-        change.digest and any(one.request_digest == change.digest for one in later)
-    ):
+    if pin.author != caller.name or (change.digest and any(one.request_digest == change.digest for one in later)):
         return ""
     is_own = pin.applications == (waiting[0].track,)
     return waiting[0].track if is_own and await servers_waiting_for_pin(waiting[0], change) else ""
@@ -106,9 +101,7 @@ async def add_to_both(
         raise merging.OverlapError("this change is not valid both with and without the rollout") from None
 
 
-async def alters_release(
-    ctx: context.RequestContext, record: Record, active: _Prepared, pin: _Prepared
-) -> bool:
+async def alters_release(ctx: context.RequestContext, record: Record, active: _Prepared, pin: _Prepared) -> bool:
     """Return whether a pin alters a role in the document of a staged release. Raises what `add_to_both` raises."""
     staged = await composition.staged_document(ctx, record)
     if (pinned := await add_to_both(ctx, active, staged, pin)) is None:

@@ -39,24 +39,16 @@ async def _load_release(ctx: context.RequestContext, record: Record) -> _Release
         before, after = await ctx.document(record.previous.revision), await ctx.document(record.own_revision)
     else:
         after = (await composition.staged_document(ctx, record)).document
-    if (
-        before is None
-        or after is None
-        or release_labels.of_document(before) != release_labels.of_document(after)
-    ):
+    if before is None or after is None or release_labels.of_document(before) != release_labels.of_document(after):
         return None
     return _Release(before, after)
 
 
 async def _rotated_secrets(ctx: context.RequestContext, release: _Release) -> Collection[str]:
-    return await plan.run_in_thread_if_large(
-        ctx.state, secret_pins.rotated_versions, release.before, release.after
-    )
+    return await plan.run_in_thread_if_large(ctx.state, secret_pins.rotated_versions, release.before, release.after)
 
 
-async def _difference(
-    ctx: context.RequestContext, old: model.Document, new: model.Document
-) -> diff.Difference:
+async def _difference(ctx: context.RequestContext, old: model.Document, new: model.Document) -> diff.Difference:
     return await plan.run_in_thread_if_large(ctx.state, diff.difference, old, new, ctx.catalogue)
 
 
@@ -66,14 +58,10 @@ async def _difference(
 def _may_pass(change: request.ChangeRequest) -> bool:
     options = change.options
     is_overridden = options.is_given or options.at_once or options.urgent or options.replace
-    return change.kind in {policy.Kind.APPLY, policy.Kind.ROTATION} and not (
-        is_overridden or change.repeats_rollout
-    )
+    return change.kind in {policy.Kind.APPLY, policy.Kind.ROTATION} and not (is_overridden or change.repeats_rollout)
 
 
-async def _is_passed_by_rotation(
-    ctx: context.RequestContext, record: Record, change: request.ChangeRequest
-) -> bool:
+async def _is_passed_by_rotation(ctx: context.RequestContext, record: Record, change: request.ChangeRequest) -> bool:
     """A rotation must not pass the rotation of the same secret, whose stages it would skip."""
     if (release := await _load_release(ctx, record)) is None:
         return False
@@ -137,9 +125,7 @@ async def is_urgent_pin(ctx: context.RequestContext, change: request.ChangeReque
     return bool(await pins.find_edits(active.texts, active.texts, now.texts))
 
 
-def _needs_no_stages(
-    record: Record, release: _Release, document: model.Document, difference: diff.Difference
-) -> bool:
+def _needs_no_stages(record: Record, release: _Release, document: model.Document, difference: diff.Difference) -> bool:
     """Return whether a pin leaves all roles in their places, and needs no stages of its own. It needs them if several
     sites get other settings than they had before the release.
     """
@@ -147,9 +133,7 @@ def _needs_no_stages(
         return False
     earlier = expansion.expand(release.before).roles
     changed = [one for one in difference.roles if earlier.get(one.role) != one.placed]
-    sections = [
-        rollout_settings.of_application(document, applications.of_role(document, one.role)) for one in changed
-    ]
+    sections = [rollout_settings.of_application(document, applications.of_role(document, one.role)) for one in changed]
     has_stages = record.policy.stages or any(one.stages or one.by == "site" for one in sections)
     return len({location.site for one in changed for location in one.new_locations}) <= 1 or not has_stages
 
@@ -195,17 +179,13 @@ async def describe_amendment(
 # --- replacing --------------------------------------------------------------------------------------------------------
 
 
-async def hurries_staged_pin(
-    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared
-) -> bool:
+async def hurries_staged_pin(ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared) -> bool:
     """Return whether an urgent request repeats a staged rollout that is itself a pin, and thereby replaces it."""
     record = ctx.state.latest_rollout.staged
     if record is None or change.kind is not policy.Kind.APPLY:
         return False
     active, staged = await secret_pins.active_document(ctx), await composition.staged_document(ctx, record)
-    return requested.digest == staged.digest and bool(
-        await pins.find_edits(active.texts, active.texts, staged.texts)
-    )
+    return requested.digest == staged.digest and bool(await pins.find_edits(active.texts, active.texts, staged.texts))
 
 
 async def withdrawn_rotations(ctx: context.RequestContext, change: request.ChangeRequest) -> list[str]:
@@ -216,9 +196,7 @@ async def withdrawn_rotations(ctx: context.RequestContext, change: request.Chang
     return sorted(set(await _rotated_secrets(ctx, release)) - {one.secret.name for one in change.rotations})
 
 
-async def replaces_release(
-    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared
-) -> bool:
+async def replaces_release(ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared) -> bool:
     """Return whether the setting `replace` lets a change end the rollout in progress. It never ends the release of an
     application that the change does not concern, nor a rotation, which no later document would repeat.
     """

@@ -12,14 +12,10 @@ from coordinator.propagation import convergence
 from coordinator.propagation.protocol import objects
 
 
-def with_revision(
-    record: Record, version: names.Version, digest: names.Digest, rollout: names.RolloutId
-) -> Record:
+def with_revision(record: Record, version: names.Version, digest: names.Digest, rollout: names.RolloutId) -> Record:
     """Return a record whose steps name another revision."""
     steps = tuple(msgspec.structs.replace(step, version=version, digest=digest) for step in record.steps)
-    return msgspec.structs.replace(
-        record, steps=steps, rollout=rollout, first_revision=record.first_version.revision
-    )
+    return msgspec.structs.replace(record, steps=steps, rollout=rollout, first_revision=record.first_version.revision)
 
 
 def renumber_activated_rollout(
@@ -30,9 +26,7 @@ def renumber_activated_rollout(
     rollout: names.RolloutId,
 ) -> Record:
     """Return an activated rollout that continues with the active revision `version`."""
-    record = msgspec.structs.replace(
-        _with_offline_servers_noted(ctx, record), activated_as=record.own_revision
-    )
+    record = msgspec.structs.replace(_with_offline_servers_noted(ctx, record), activated_as=record.own_revision)
     return with_revision(record, version, digest, rollout)
 
 
@@ -50,9 +44,7 @@ def renumber_staged_rollout(
         previous=active,
         earlier_revisions=(*record.earlier_revisions, record.version.revision),
     )
-    return with_revision(
-        record, names.Version(prepared.generation, prepared.revision), prepared.digest, rollout
-    )
+    return with_revision(record, names.Version(prepared.generation, prepared.revision), prepared.digest, rollout)
 
 
 def _with_offline_servers_noted(ctx: context.RequestContext, record: Record) -> Record:
@@ -63,9 +55,7 @@ def _with_offline_servers_noted(ctx: context.RequestContext, record: Record) -> 
         for server in record.servers
         if server in facts and not facts[server].links and facts[server].sync is not convergence.Sync.LOST
     )
-    return msgspec.structs.replace(
-        record, released_offline=tuple(dict.fromkeys((*record.released_offline, *offline)))
-    )
+    return msgspec.structs.replace(record, released_offline=tuple(dict.fromkeys((*record.released_offline, *offline))))
 
 
 def renumber_pending_changes(
@@ -80,8 +70,6 @@ def renumber_pending_changes(
     )
 
 
-def stable_canary_selection(
-    early: objects.EarlyServers | None, record: Record
-) -> objects.EarlyServers | None:
+def stable_canary_selection(early: objects.EarlyServers | None, record: Record) -> objects.EarlyServers | None:
     """Return a selection of canaries that stays the same when the rollout gets a new revision."""
     return early and msgspec.structs.replace(early, hashed_with=record.first_version.revision)

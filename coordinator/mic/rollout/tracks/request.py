@@ -155,9 +155,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         running = self.running
         if running is None or not running.activated:
             return False
-        return self.replaces or (
-            not running.is_system_wide and running.has_other_applications(self.applications)
-        )
+        return self.replaces or (not running.is_system_wide and running.has_other_applications(self.applications))
 
     @property
     def is_unchanged(self) -> bool:

@@ -64,11 +64,7 @@ async def parts(
     may_withdraw_others: bool = False,
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
-    if (
-        change.withdraw_staged
-        and change.application
-        and (part := await _part_withdrawing_release(ctx, change))
-    ):
+    if change.withdraw_staged and change.application and (part := await _part_withdrawing_release(ctx, change)):
         return [part]
     result = await _divide(ctx, caller, change, requested)
     if not may_withdraw_others and await _would_withdraw_other_sections(ctx, change, result):
@@ -90,9 +86,7 @@ async def _would_withdraw_other_sections(
     that section. The request cannot repeat the rest of such a release, which would therefore be lost.
     """
     record, named = ctx.state.latest_rollout.staged, {change.application}
-    if not (
-        change.application and change.options.replace and record and record.has_other_applications(named)
-    ):
+    if not (change.application and change.options.replace and record and record.has_other_applications(named)):
         return False
     if record.is_system_wide or all(part.ctx.track != tracks.JOINT for part in own):
         return False
@@ -101,7 +95,9 @@ async def _would_withdraw_other_sections(
 
 
 def _without_replace(change: request.ChangeRequest) -> request.ChangeRequest:
-    """Return a request that leaves the rollout in progress running. If the request cannot wait, it passes the rollout."""
+    """Return a request that leaves the rollout in progress running. If the request cannot wait, it passes
+    the rollout.
+    """
     options = msgspec.structs.replace(change.options, replace=False)
     if (options.at_once or change.is_rollback) and not options.is_given:
         options = msgspec.structs.replace(options, at_once=False, urgent=True)
@@ -152,14 +148,10 @@ def _sections_of(ctx: context.RequestContext, record: Record) -> frozenset[str]:
     return own | {_SHARED} if record.changes_shared_part else own
 
 
-async def _part_withdrawing_release(
-    ctx: context.RequestContext, change: request.ChangeRequest
-) -> ReleasePart | None:
+async def _part_withdrawing_release(ctx: context.RequestContext, change: request.ChangeRequest) -> ReleasePart | None:
     """Return the part for an application's rollback to its active section, if its last release is still staged."""
     found = await section_history.staged_release_to_undo(ctx, change.application)
-    if found is None or not await section_history.has_active_section(
-        ctx, change.application, change.source.revision
-    ):
+    if found is None or not await section_history.has_active_section(ctx, change.application, change.source.revision):
         return None
     track, record = found
     return ReleasePart(
@@ -197,13 +189,9 @@ async def _divide(
     if is_system_wide or (joint is not None and joint.is_system_wide) or not active.document.applications:
         return _system_wide_parts(ctx, change, requested, active)
     new, repeated = await _without_staged(ctx, change, requested, active, kept)
-    pinned = (
-        await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
-    )
+    pinned = await secret_pins.pin_secrets(ctx, new, change.rotations, caller.name) if change.rotations else new
     if pinned.digest == active.digest:
-        if part := await _part_for_pin(ctx, change, new, active) or await _part_for_grants(
-            ctx, change, new, active
-        ):
+        if part := await _part_for_pin(ctx, change, new, active) or await _part_for_grants(ctx, change, new, active):
             return [part]
         await _check_no_edit_is_dropped(ctx, change, new, active)
         return await _parts_for_unchanged_request(ctx, caller, change, new, repeated)
@@ -215,9 +203,7 @@ async def _divide(
     concerned = await plan.run_in_thread_if_large(
         pinned, application_changes.affected_applications, whole.difference, active.document, pinned.document
     )
-    result = await _release_parts(
-        ctx, change, active, _SectionGroup(concerned, new, whole.difference, concerned)
-    )
+    result = await _release_parts(ctx, change, active, _SectionGroup(concerned, new, whole.difference, concerned))
     result[:0] = [one for part in result for one in _parts_ending_replaced_rollouts(ctx, part, active)]
     for index, part in enumerate(result):
         if (own := part.ctx.state.latest_rollout.staged) is None or own not in repeated:
@@ -297,9 +283,7 @@ def joint_warnings(
         declared = ctx.state.document.applications
         windows = {declared[name].window if name in declared else "" for name in change.applications}
         options = change.options
-        if len(windows) > 1 and not (
-            options.at_once or options.urgent or options.window or change.is_rollback
-        ):
+        if len(windows) > 1 and not (options.at_once or options.urgent or options.window or change.is_rollback):
             yield transition.RuleWarning(
                 "joint",
                 "each application starts in its own window; if they must switch together, pass --window",
@@ -314,9 +298,7 @@ def joint_warnings(
 
 
 def _adds_roles_to_existing_servers(ctx: context.RequestContext, planned: transition.Plan) -> bool:
-    return any(
-        one.placed and one.placed.server in ctx.state.document.servers for one in planned.difference.roles
-    )
+    return any(one.placed and one.placed.server in ctx.state.document.servers for one in planned.difference.roles)
 
 
 async def rebase_part(ctx: context.RequestContext, part: ReleasePart, earlier: _Prepared) -> ReleasePart:
@@ -339,7 +321,9 @@ def _system_wide_parts(
 
 
 def concurrent_rollouts(ctx: context.RequestContext, applications: Collection[str]) -> dict[str, Record]:
-    """Return the rollouts in progress of the single applications that a joint change concerns. No names stand for all."""
+    """Return the rollouts in progress of the single applications that a joint change concerns. No names
+    stand for all.
+    """
     found = () if ctx.track != tracks.JOINT else ctx.root.state.application_rollouts.items()
     return {
         name: latest.in_progress
@@ -359,9 +343,7 @@ def _parts_ending_replaced_rollouts(
         return
     for name, latest in ctx.root.state.application_rollouts.items():
         is_running = latest.in_progress is not None and not latest.in_progress.is_replaceable
-        if name in (change.applications or (name,)) and (
-            is_running or any(one.is_halted for one in latest.owed)
-        ):
+        if name in (change.applications or (name,)) and (is_running or any(one.is_halted for one in latest.owed)):
             own = tracks.context_for_track(ctx, name, (name,))
             yield ReleasePart(own, request.replacement_request(change, name), active, only_ends_rollout=True)
 
@@ -407,8 +389,8 @@ async def _without_staged(
 async def _part_for_pin(
     ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
 ) -> ReleasePart | None:
-    """Return the part for a pin that alters no active role, on the track of the staged release that it may alter. Raises
-    `ConflictError` if it alters several.
+    """Return the part for a pin that alters no active role, on the track of the staged release that it may alter.
+    Raises `ConflictError` if it alters several.
     """
     staged = {name: one.staged for name, one in ctx.state.tracks.items() if one.staged is not None}
     is_overridden = change.options.replace or change.options.at_once or change.options.is_given
@@ -439,8 +421,8 @@ async def _part_for_pin(
 async def _check_no_edit_is_dropped(
     ctx: context.RequestContext, change: request.ChangeRequest, document: _Prepared, active: _Prepared
 ) -> None:
-    """Raise `ConflictError` if a change alters no active role, but would alter a role that a staged release adds. Such a
-    change is not stored, so the release would continue without it.
+    """Raise `ConflictError` if a change alters no active role, but would alter a role that a staged release adds. Such
+    a change is not stored, so the release would continue without it.
     """
     if change.options.replace or not composition.all_have_sources(document, active):
         return
@@ -458,7 +440,9 @@ async def _check_no_edit_is_dropped(
             revision = record.first_version.revision
             raise request.InProgressError(
                 f"the change alters roles that the staged rollout of revision {revision} by {record.author} adds",
-                hint=f"apply the change again when that rollout has ended; see `tiercast rollout --revision {revision}`",
+                hint=(
+                    f"apply the change again when that rollout has ended; see `tiercast rollout --revision {revision}`"
+                ),
             )
 
 
@@ -468,9 +452,7 @@ async def _alters_roles(ctx: context.RequestContext, texts: kept_source.Texts, s
         old, new = [await composition.compile_source(ctx, one) for one in (staged.texts, texts)]
     except document_source.InvalidError:
         return True
-    difference = await plan.run_in_thread_if_large(
-        new, diff.difference, old.document, new.document, ctx.catalogue
-    )
+    difference = await plan.run_in_thread_if_large(new, diff.difference, old.document, new.document, ctx.catalogue)
     return bool(difference.roles)
 
 
@@ -485,9 +467,7 @@ async def _part_for_grants(
     sections = await section_history.differing_sections(active.texts, document.texts)
     if any(name in sections - {_SHARED} for name, latest in ctx.state.tracks.items() if latest.staged):
         return None
-    return await _part(
-        ctx, change, _SectionGroup(sections, document, diff.Difference(), frozenset((_SHARED,)))
-    )
+    return await _part(ctx, change, _SectionGroup(sections, document, diff.Difference(), frozenset((_SHARED,))))
 
 
 async def _parts_for_unchanged_request(
@@ -497,7 +477,9 @@ async def _parts_for_unchanged_request(
     document: _Prepared,
     repeated: list[Record],
 ) -> list[ReleasePart]:
-    """Return the parts of a request that brings no new change. It can still repeat, hurry or replace earlier releases."""
+    """Return the parts of a request that brings no new change. It can still repeat, hurry or replace
+    earlier releases.
+    """
     result = []
     for name, latest in ctx.state.tracks.items():
         if (record := latest.staged) is not None and any(record is one for one in repeated):
@@ -532,9 +514,7 @@ async def _parts_for_unchanged_request(
             for one in result
         ]
     return result + [
-        ReleasePart(
-            one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document
-        )
+        ReleasePart(one, msgspec.structs.replace(change, applications=(one.track,) if one.track else ()), document)
         for one in views
     ]
 
@@ -564,12 +544,8 @@ async def _split_into_independent_groups(
     """Divide a change into the largest number of independent releases."""
     if len(whole.sections) <= 1:
         return [whole]
-    alone = {
-        name: await _group(ctx, active, whole.document, frozenset((name,))) for name in sorted(whole.sections)
-    }
-    valid = {
-        name: one for name, one in alone.items() if one is not None and one.document.digest != active.digest
-    }
+    alone = {name: await _group(ctx, active, whole.document, frozenset((name,))) for name in sorted(whole.sections)}
+    valid = {name: one for name, one in alone.items() if one is not None and one.document.digest != active.digest}
     bound = {name for name, one in alone.items() if one is None}
     bound |= {_SHARED} & whole.sections if bound else set()
     for name, one in valid.items():
@@ -609,21 +585,13 @@ def _takes_edited_settings(new: model.Document, group: _SectionGroup) -> bool:
             if (window := (own and own.window) or maintenance_windows.of_site(document, site))
         }
 
-    return bool(sites) and any(
-        settings_in(alone, name) != settings_in(new, name) for name in group.applications
-    )
+    return bool(sites) and any(settings_in(alone, name) != settings_in(new, name) for name in group.applications)
 
 
-async def _part(
-    ctx: context.RequestContext, change: request.ChangeRequest, group: _SectionGroup
-) -> ReleasePart:
+async def _part(ctx: context.RequestContext, change: request.ChangeRequest, group: _SectionGroup) -> ReleasePart:
     names = tuple(sorted(group.applications))
     change = msgspec.structs.replace(change, applications=names, sections=group.sections)
-    if (
-        len(names) == 1
-        and change.kind not in _UPGRADES
-        and not await _depends_on_joint_rollout(ctx, change, names[0])
-    ):
+    if len(names) == 1 and change.kind not in _UPGRADES and not await _depends_on_joint_rollout(ctx, change, names[0]):
         return ReleasePart(tracks.context_for_track(ctx, names[0]), change, group.document)
     return ReleasePart(tracks.context_for_change(ctx, names), change, group.document)
 
@@ -661,9 +629,7 @@ async def with_section(
         )
     given = await document_source.files_of(ctx, source)
     if source.revision and not given and application != _SHARED:
-        given = (
-            await section_history.files_with_section(ctx, application, source.revision) if has_source else ()
-        )
+        given = await section_history.files_with_section(ctx, application, source.revision) if has_source else ()
         if not given:
             await lost_source.check_rollback_of_team(ctx, caller, application, source.revision)
             return await lost_source.with_roles_of_revision(ctx, application, source.revision)
@@ -678,9 +644,7 @@ async def with_section(
         return await lost_source.with_section(ctx, application, given)
     result = await pinning.resolve(ctx, await composition.with_section(ctx, current, given, application))
     staged = (
-        await kept_source.files_of_revision(ctx, ctx.state.prepared.record.revision)
-        if ctx.state.prepared
-        else current
+        await kept_source.files_of_revision(ctx, ctx.state.prepared.record.revision) if ctx.state.prepared else current
     )
     ignored = declared | ({_SHARED} if await composition.has_shared_part(given) else set())
     for known in () if source.revision else (current, staged or current):
@@ -690,7 +654,5 @@ async def with_section(
     names = ", ".join("the part outside `applications`" if one == _SHARED else one for one in sorted(ignored))
     message = f"only the section of {application} is applied, although the file also differs in: {names}"
     path = () if _SHARED in ignored else ("applications", min(ignored))
-    warning = await composition.locate_finding(
-        findings.Finding("S01", "warning", ("schema",), message), given, path
-    )
+    warning = await composition.locate_finding(findings.Finding("S01", "warning", ("schema",), message), given, path)
     return msgspec.structs.replace(result, warnings=(*result.warnings, warning))

@@ -32,11 +32,11 @@ class Scope:
         return wanted in self._parts
 
     def of_applications(self, wanted: frozenset[str], *documents: model.Document) -> "Scope":
-        """Return the part of the scope that concerns some applications; see `application_changes.restrict_difference`."""
+        """Return the part of the scope that concerns some applications; see
+        `application_changes.restrict_difference`.
+        """
         if wanted not in self._parts:
-            self._parts[wanted] = Scope(
-                application_changes.restrict_difference(self.difference, wanted, *documents)
-            )
+            self._parts[wanted] = Scope(application_changes.restrict_difference(self.difference, wanted, *documents))
         return self._parts[wanted]
 
     @functools.cached_property
@@ -64,18 +64,12 @@ class Scope:
     def role_keeps_revision_params(self, role: names.RoleName, active: expansion.Expanded) -> bool:
         """Return whether a role that the revision changes still has the parameters that the revision gave it."""
         change, placed = self.roles.get(role), active.roles.get(role)
-        return (
-            change is None
-            or change.placed is None
-            or (placed is not None and placed.params == change.placed.params)
-        )
+        return change is None or change.placed is None or (placed is not None and placed.params == change.placed.params)
 
     def is_replaced(self, active: expansion.Expanded) -> bool:
         """Return whether a later document has none of the values that the revision has set."""
         if any(
-            _has_value(active, one, value)
-            for value, changes in self._role_changes_by_value.items()
-            for one in changes
+            _has_value(active, one, value) for value, changes in self._role_changes_by_value.items() for one in changes
         ):
             return False
         return not any(_keeps_server(active, item) for item in self._changed_servers.values())
@@ -91,15 +85,11 @@ class Scope:
             if had and not has:
                 yield frozenset(location.server for one in changes for location in one.locations)
 
-    def servers_losing_values(
-        self, old: expansion.Expanded, new: expansion.Expanded
-    ) -> set[names.ServerName]:
+    def servers_losing_values(self, old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
         """Return the servers on which a role has a value of the revision in the document `old`, but not in `new`."""
         return {server for server in self._values_by_server if self.server_loses_values(server, old, new)}
 
-    def server_loses_values(
-        self, server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded
-    ) -> bool:
+    def server_loses_values(self, server: names.ServerName, old: expansion.Expanded, new: expansion.Expanded) -> bool:
         """Return whether `servers_losing_values` contains a server, without examining the other servers."""
         return any(
             _has_value(old, change, value) and not _has_value(new, change, value)
@@ -211,8 +201,7 @@ def cache_differences(ctx: context.RequestContext, differences: Mapping[int, dif
         known[_key(state, revision)] = Scope(difference)
     needed = {state.version.revision, *(one.own_revision for one in state.unfinished_releases)}
     needed.update(
-        tracks.context_for_track(ctx, name).state.last_change.revision
-        for name in tracks.application_names(state)
+        tracks.context_for_track(ctx, name).state.last_change.revision for name in tracks.application_names(state)
     )
     for key in known.keys() - {_key(state, revision) for revision in needed & state.records.keys()}:
         del known[key]
@@ -237,11 +226,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Scope | Non
         scope = known[key] = Scope(
             await plan.run_in_thread_if_large(state, diff.difference, before, after, ctx.catalogue)
         )
-    return (
-        scope.of_applications(ctx.applications, *await _documents(ctx, revision))
-        if ctx.applications
-        else scope
-    )
+    return scope.of_applications(ctx.applications, *await _documents(ctx, revision)) if ctx.applications else scope
 
 
 async def _documents(ctx: context.RequestContext, revision: int) -> Sequence[model.Document]:
@@ -253,7 +238,5 @@ async def _documents(ctx: context.RequestContext, revision: int) -> Sequence[mod
         one.template in active.templates for one in known.difference.roles if one.template
     ):
         return (active,)
-    found = [
-        await ctx.document(number) for number in (rollout_history.previous_revision(ctx, revision), revision)
-    ]
+    found = [await ctx.document(number) for number in (rollout_history.previous_revision(ctx, revision), revision)]
     return (*filter(None, found), active)

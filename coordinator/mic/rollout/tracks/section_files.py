@@ -12,18 +12,14 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout.tracks import composition, routing
 
 
-async def validate(
-    ctx: context.RequestContext, caller: context.Caller, request: base.Validate
-) -> base.Validated:
+async def validate(ctx: context.RequestContext, caller: context.Caller, request: base.Validate) -> base.Validated:
     """Return the errors and warnings of a whole document, or of the active document with one section from the request.
     Raises `UsageError` if the files lack that section, and `RefusedError` if no source fits the active revision.
     """
     if not request.application:
         return await drafts.validate(ctx, caller, request)
     try:
-        document = await routing.with_section(
-            ctx, caller, request.application, base.Source(files=request.files)
-        )
+        document = await routing.with_section(ctx, caller, request.application, base.Source(files=request.files))
         reported = document.warnings
     except document_source.InvalidError as error:
         reported = error.findings
@@ -34,9 +30,7 @@ async def validate(
 
 
 @contextlib.asynccontextmanager
-async def locate_errors(
-    ctx: context.RequestContext, application: str, source: base.Source
-) -> AsyncIterator[None]:
+async def locate_errors(ctx: context.RequestContext, application: str, source: base.Source) -> AsyncIterator[None]:
     """Give a position in `source` to the errors about an application's compiled roles, such as a missing secret."""
     try:
         yield

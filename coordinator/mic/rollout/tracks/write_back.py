@@ -54,7 +54,9 @@ def system_has_applications(ctx: context.RequestContext, after: mic_state.State)
 
 
 def target_lacks_application(state: mic_state.State) -> bool:
-    """Return whether the target lacks an application of the active document, as after a recovery by an older release."""
+    """Return whether the target lacks an application of the active document, as after a recovery by an
+    older release.
+    """
     return not set(applications.of_document(state.document)).issubset(tracks.application_names(state))
 
 
@@ -76,12 +78,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     Raises `RefusedError` if an application's track moves the documents while a rollout needs the whole target.
     """
     running = ctx.root.state.latest_rollout.in_progress
-    if (
-        ctx.track
-        and running is not None
-        and running.is_system_wide
-        and changes_active_or_prepared(ctx, after)
-    ):
+    if ctx.track and running is not None and running.is_system_wide and changes_active_or_prepared(ctx, after):
         raise errors.RefusedError(
             "a migration or an unconfirmed change is in progress", hint="try again when it has ended"
         )
@@ -103,9 +100,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     )
     if not is_kept:  # the offer of an urgent fix has ended
         parts = {
-            name: part
-            if name == ctx.track or found.get(name, _Latest()).staged
-            else _replace(part, early=None)
+            name: part if name == ctx.track or found.get(name, _Latest()).staged else _replace(part, early=None)
             for name, part in parts.items()
         }
     settings = _without_delays(joint or objects.RestartPolicy(""))
@@ -142,9 +137,7 @@ def _after_overtaking(ctx: context.RequestContext, latest: _Latest, after: mic_s
     if record is None or not record.activated:
         return latest
     return latest.with_record(
-        renumbering.renumber_activated_rollout(
-            ctx.root, record, after.version, after.content.digest, record.rollout
-        )
+        renumbering.renumber_activated_rollout(ctx.root, record, after.version, after.content.digest, record.rollout)
     )
 
 
@@ -174,9 +167,7 @@ def _changes_per_application(
     )
 
 
-def _application_target_parts(
-    ctx: context.RequestContext, after: mic_state.State
-) -> dict[str, objects.Application]:
+def _application_target_parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, objects.Application]:
     """Return each application's part of the target, with the settings that the transaction has chosen."""
     own, parts = target_of(after), {one.name: one for one in target_of(ctx.root.state).applications}
     if ctx.track != _JOINT:
@@ -193,16 +184,16 @@ def _application_target_parts(
         restart_policy = part.restart_policy or objects.RestartPolicy("", pending=())
         exempt = tuple(dict.fromkeys((*restart_policy.exempt, *added)))[-limits.EARLY_SERVERS :]
         promoted = settings.promoted if is_new and settings.pending else restart_policy.promoted
-        parts[name] = _replace(
-            part, restart_policy=_replace(restart_policy, exempt=exempt, promoted=promoted)
-        )
+        parts[name] = _replace(part, restart_policy=_replace(restart_policy, exempt=exempt, promoted=promoted))
     return parts
 
 
 def _needed_applications(
     document: model.Document, found: Mapping[str, _Latest], changes: Iterable[pending.PendingChange]
 ) -> list[str]:
-    """Return the applications that the target must list. A removed application stays until no server owes it anything."""
+    """Return the applications that the target must list. A removed application stays until no server owes
+    it anything.
+    """
     names = {*applications.of_document(document), *(one.change.application for one in changes if one.servers)}
     for name, latest in found.items():
         names.update(one for record in latest.unfinished for one in (name, *record.applications))
@@ -239,8 +230,7 @@ def with_restart_policy(
     """Return the state of the whole system with other settings for one application."""
     target, restart_policy = target_of(state), _replace(restart_policy, pending=())
     parts = tuple(
-        _replace(one, restart_policy=restart_policy) if one.name == application else one
-        for one in target.applications
+        _replace(one, restart_policy=restart_policy) if one.name == application else one for one in target.applications
     )
     return with_target(state, _replace(target, applications=parts))
 
@@ -249,9 +239,7 @@ def message(staged: Collection[Record]) -> str:
     """Return the message of the revision that carries some staged releases."""
     if len(staged) == 1:
         return next(iter(staged)).message
-    return (
-        f"the staged releases of {', '.join(sorted({name for one in staged for name in one.applications}))}"
-    )
+    return f"the staged releases of {', '.join(sorted({name for one in staged for name in one.applications}))}"
 
 
 def with_prepared(
@@ -263,9 +251,7 @@ def with_prepared(
     """Return the state of the whole system with a new prepared revision, and with the records that continue with it."""
     target, changes, record = target_of(state), pending.changes_of(ctx, state), prepared.record
     for one in staged.values():
-        changes = tuple(
-            renumbering.renumber_pending_changes(changes, one.earlier_revisions[-1], record.revision)
-        )
+        changes = tuple(renumbering.renumber_pending_changes(changes, one.earlier_revisions[-1], record.revision))
 
     def selection(name: str, early: objects.EarlyServers | None) -> objects.EarlyServers | None:
         own = staged.get(name) or staged.get(_JOINT)
@@ -279,13 +265,9 @@ def with_prepared(
             target.restart_policy or objects.RestartPolicy(""),
             pending=pending.encode_changes(changes, state.document),
         ),
-        applications=tuple(
-            _replace(one, early=selection(one.name, one.early)) for one in target.applications
-        ),
+        applications=tuple(_replace(one, early=selection(one.name, one.early)) for one in target.applications),
     )
-    found = {
-        name: one.with_record(staged[name]) if name in staged else one for name, one in state.tracks.items()
-    }
+    found = {name: one.with_record(staged[name]) if name in staged else one for name, one in state.tracks.items()}
     return with_track_records(with_target(_replace(state, prepared=prepared), target), found)
 
 
@@ -295,9 +277,7 @@ def with_prepared(
 def _changed_applications(difference: diff.Difference, *documents: model.Document) -> tuple[str, ...]:
     names = applications.of_document(documents[-1])
     return tuple(
-        one
-        for one in names
-        if application_changes.restrict_difference(difference, (one,), *documents).affected_servers
+        one for one in names if application_changes.restrict_difference(difference, (one,), *documents).affected_servers
     )
 
 
@@ -325,9 +305,7 @@ async def _assign_changes_to_applications(
             document = await ctx.document(revision)
             differing[revision] = names
             if document is not None:
-                difference = await plan.run_in_thread_if_large(
-                    after, diff.difference, document, newest, ctx.catalogue
-                )
+                difference = await plan.run_in_thread_if_large(after, diff.difference, document, newest, ctx.catalogue)
                 differing[revision] = _changed_applications(difference, document, after.document)
         result += _changes_per_application(
             (owed,), sorted({name for one in revisions for name in differing[one]}) or names

@@ -60,9 +60,7 @@ class StoreHandle(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_guard(cls, through: gateway.Gateway, prefix: str, result: GuardRecord) -> "StoreHandle":
-        location = transactions.DataLocation(
-            prefix, result.guard.root, result.revision, result.guard.revision_offset
-        )
+        location = transactions.DataLocation(prefix, result.guard.root, result.revision, result.guard.revision_offset)
         return cls(location, location.keys, reads.Reader(through, location.keys), result.guard.level)
 
 
@@ -90,9 +88,7 @@ async def open_handle(
     """
     result = await read_guard(through, prefix, cluster)
     if result is None and create:
-        result = await claim_prefix(
-            through, prefix, keys.Guard(keys.FORMAT, cluster, random.token(ROOT_BYTES))
-        )
+        result = await claim_prefix(through, prefix, keys.Guard(keys.FORMAT, cluster, random.token(ROOT_BYTES)))
     if result is None:
         raise errors.NotFoundError(
             f"etcd has no store under the prefix {prefix}",
@@ -202,7 +198,7 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
         yield tuple(batch)
 
 
-# --- sessions -------------------------------------------------------------------------------------------------------------
+# --- sessions ---------------------------------------------------------------------------------------------------------
 
 
 def create_session_request(location: transactions.DataLocation, session: int) -> messages.Message:
@@ -233,9 +229,7 @@ async def trim_sessions(through: gateway.Gateway, location: transactions.DataLoc
     result = await through.call(messages.RANGE, request, messages.Range)
     for old in result.kvs[: max(0, len(result.kvs) - most)]:
         requests = root.requests_prefix(int(old.key.removeprefix(start), 16))
-        unused = transactions.compare_clause(
-            old.key, commands.Target.MOD, commands.Relation.EQUAL, old.mod_revision
-        )
+        unused = transactions.compare_clause(old.key, commands.Target.MOD, commands.Relation.EQUAL, old.mod_revision)
         deletes = [
             transactions.delete_request(old.key),
             transactions.delete_request(requests, commands.prefix_end(requests)),
@@ -248,7 +242,7 @@ async def trim_sessions(through: gateway.Gateway, location: transactions.DataLoc
         )
 
 
-# --- unused large values -----------------------------------------------------------------------------------------------
+# --- unused large values ----------------------------------------------------------------------------------------------
 
 
 async def delete_unused_chunks(through: gateway.Gateway, location: transactions.DataLocation) -> None:
@@ -280,10 +274,7 @@ async def _is_referenced(
         answer = await through.call(messages.TXN, request, messages.Txn)
         items = [item for done in answer.responses if done.response_range for item in done.response_range.kvs]
         stored = [large_values.decode_value(item.value) for item in items]
-        if any(
-            isinstance(reference, large_values.ChunkReference) and reference.group == group
-            for reference in stored
-        ):
+        if any(isinstance(reference, large_values.ChunkReference) and reference.group == group for reference in stored):
             return True
     return False
 
@@ -303,7 +294,7 @@ async def _delete_chunk_group(
     await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
 
 
-# --- export and check --------------------------------------------------------------------------------------------------
+# --- export and check -------------------------------------------------------------------------------------------------
 
 
 async def export(store: BulkStore, cluster: names.ClusterId, target: Path, level: int) -> int:

@@ -20,9 +20,7 @@ _CERTIFICATE: Final = ("CERTIFICATE", "UNKNOWN_CA", "HANDSHAKE_FAILURE", "ACCESS
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
 
 
-def explain_tls_failure(
-    wrong: BaseException | None, endpoint: str, *, certified: bool
-) -> errors.TiercastError | None:
+def explain_tls_failure(wrong: BaseException | None, endpoint: str, *, certified: bool) -> errors.TiercastError | None:
     """Translate the TLS failure `wrong` into an error that explains how the etcd connection is misconfigured.
     Return None if the failure reveals no such cause. `certified` says whether a client certificate was sent.
     """
@@ -73,9 +71,7 @@ async def diagnose(
                     hint="use the address from `etcd --listen-client-http-urls`",
                 )
             if tls is None and await _serves_tls(endpoint):
-                return errors.RefusedError(
-                    f"etcd at {endpoint} requires TLS", hint="specify etcd's CA with --store-ca"
-                )
+                return errors.RefusedError(f"etcd at {endpoint} requires TLS", hint="specify etcd's CA with --store-ca")
     except (OSError, TimeoutError):
         return None
     return None

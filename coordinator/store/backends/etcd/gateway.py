@@ -139,17 +139,13 @@ class Gateway:
             self.members.mark_failed(member)
             await call.wait_before_retry()
 
-    async def _send_request(
-        self, call: "_Call", member: members.Member, path: str, body: bytes, answer: type[A]
-    ) -> A:
+    async def _send_request(self, call: "_Call", member: members.Member, path: str, body: bytes, answer: type[A]) -> A:
         call.sent = False
         if not member.known:
             await self._check(call, member)
         headers = await self.headers(call, member)
         before, call.sent, begun = self._newest, True, self.clock.monotonic()
-        value = await self.members.request(
-            member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s
-        )
+        value = await self.members.request(member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s)
         self.doubtful = False
         self._record_latency(begun, body)
         header = getattr(value, "header", None)
@@ -196,9 +192,7 @@ class Gateway:
             self.members.check_cluster(member, answer.header.cluster_id)
             member.known = True
 
-    def _check_no_data_loss(
-        self, before: messages.Header, header: messages.Header, member: members.Member
-    ) -> None:
+    def _check_no_data_loss(self, before: messages.Header, header: messages.Header, member: members.Member) -> None:
         """Raise `NeedsRecoveryError` if a response shows that the etcd cluster has lost data.
 
         `header` belongs to the response. `before` is the newest header that the gateway had seen when it sent the
@@ -215,9 +209,7 @@ class Gateway:
         if header.revision > self._newest.revision:
             self._newest = header
 
-    async def call_member(
-        self, member: members.Member, path: str, message: messages.Message, answer: type[A]
-    ) -> A:
+    async def call_member(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
         """Send a request to the given etcd member without failing over, even if the member has no quorum. Raises
         the errors of `members.request`.
         """
@@ -229,18 +221,14 @@ class Gateway:
             self.forget_token()
             return await self._call_member(member, path, message, answer)
 
-    async def _call_member(
-        self, member: members.Member, path: str, message: messages.Message, answer: type[A]
-    ) -> A:
+    async def _call_member(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
         call = _Call(self, RetryMode.READ)
         headers = await self.headers(call, member)
         headers.pop(_LEADER)
         body = messages.encode(message)
-        return await self.members.request(
-            member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s
-        )
+        return await self.members.request(member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s)
 
-    # --- authentication -------------------------------------------------------------------------------------------------
+    # --- authentication -----------------------------------------------------------------------------------------------
 
     async def headers(self, call: "_Call", member: members.Member) -> dict[str, str]:
         """Return the HTTP headers for an etcd request. One header makes an etcd member fail immediately if it has
@@ -301,11 +289,7 @@ class _Call:
     @property
     def attempt_timeout_s(self) -> float:
         left = max(WRITE_S if self.sent and self._is_unexecuted_write else 0.05, self.remaining_s)
-        return (
-            left
-            if len(self._gateway.members) == 1
-            else min(left, self._gateway.timeout_s(TURN_S) + self._more_s)
-        )
+        return left if len(self._gateway.members) == 1 else min(left, self._gateway.timeout_s(TURN_S) + self._more_s)
 
     @property
     def _is_unexecuted_write(self) -> bool:

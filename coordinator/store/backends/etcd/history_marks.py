@@ -25,9 +25,7 @@ from coordinator.store.backends.raft import log
 
 WRITER_BYTES: Final = 6
 WRITERS: Final = 64  # number of most recent writers that are remembered
-LOST: Final = (
-    "servers have seen a newer store than the one in this etcd, so etcd has lost acknowledged writes"
-)
+LOST: Final = "servers have seen a newer store than the one in this etcd, so etcd has lost acknowledged writes"
 
 
 class WriteCounter(msgspec.Struct, frozen=True):
@@ -76,9 +74,7 @@ class WriteCounterTracker:
         self.due = True
         """Whether anything has been written since the counter was last incremented."""
 
-    async def has_lost_writes(
-        self, location: transactions.DataLocation, seen: Iterable[port.CommitPoint]
-    ) -> bool:
+    async def has_lost_writes(self, location: transactions.DataLocation, seen: Iterable[port.CommitPoint]) -> bool:
         """Return whether etcd has lost a write. The check covers this process's own writes and the positions in
         `seen`, which servers have recorded.
 
@@ -102,9 +98,7 @@ class WriteCounterTracker:
         return () if self.point is None else (self.point,)
 
     async def _read(self, location: transactions.DataLocation) -> None:
-        response = await self._gateway.call(
-            messages.RANGE, {"key": location.keys.counter_key}, messages.Range
-        )
+        response = await self._gateway.call(messages.RANGE, {"key": location.keys.counter_key}, messages.Range)
         self._mark, self._revision = WriteCounter(), 0
         if response.kvs:
             try:
@@ -134,9 +128,7 @@ class WriteCounterTracker:
             "failure": [transactions.range_request(guard)],
         }
         try:
-            answer = await self._gateway.call(
-                messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE
-            )
+            answer = await self._gateway.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
         except errors.TiercastError:
             self.due = True
             raise

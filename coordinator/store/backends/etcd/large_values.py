@@ -72,9 +72,7 @@ def decode_value(value: bytes) -> bytes | ChunkReference:
         raise errors.DamagedError("a value under the store's prefix in etcd was not written by Tiercast")
     position = len(_REFERENCE) + GROUP_BYTES
     numbers = (value[position : position + 2], value[position + 2 : position + 6], value[position + 6 :])
-    return ChunkReference(
-        value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers)
-    )
+    return ChunkReference(value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers))
 
 
 def move_large_values_to_chunks(txn: commands.Txn, group: bytes) -> ChunkedTxn:
@@ -84,9 +82,7 @@ def move_large_values_to_chunks(txn: commands.Txn, group: bytes) -> ChunkedTxn:
     operations = txn.success + txn.failure
     if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:
         return ChunkedTxn(_map_values(txn, lambda put: encode_value(put.value)))
-    large = {
-        id(put): put for put in operations if isinstance(put, commands.Put) and len(put.value) > SMALL_BYTES
-    }
+    large = {id(put): put for put in operations if isinstance(put, commands.Put) and len(put.value) > SMALL_BYTES}
     if _size(txn, operations, SMALL_BYTES) > INLINE_BYTES:
         raise errors.TooLargeError(
             f"the transaction is too large for etcd even without its values (limit {INLINE_BYTES} bytes)",
@@ -123,9 +119,7 @@ def _size(txn: commands.Txn, operations: Iterable[commands.Operation], inline: i
     than `inline` bytes is replaced by a reference to a separately stored chunk.
     """
     total = sum(
-        OPERATION_BYTES
-        + 2 * len(compare.key)
-        + (len(compare.operand) if isinstance(compare.operand, bytes) else 8)
+        OPERATION_BYTES + 2 * len(compare.key) + (len(compare.operand) if isinstance(compare.operand, bytes) else 8)
         for compare in txn.compare
     )
     for operation in operations:

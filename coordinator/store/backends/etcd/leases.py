@@ -31,9 +31,7 @@ class Store(Protocol):
 async def check_guard(store: Store, guard: commands.Guard) -> None:
     """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
-        raise errors.ConflictError(
-            "the lease request was rejected, because one of its preconditions is no longer true"
-        )
+        raise errors.ConflictError("the lease request was rejected, because one of its preconditions is no longer true")
 
 
 async def delete_attached_keys(

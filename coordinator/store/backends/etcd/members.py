@@ -136,9 +136,7 @@ class Members:
             raise UnansweredError(_timeout_error(member, limit_s)) from None
         except aiohttp.ClientError as error:
             raise ConnectionClosedError(
-                errors.NoQuorumError(
-                    f"etcd at {member.endpoint} closed the connection: {redaction.reason(error)}"
-                )
+                errors.NoQuorumError(f"etcd at {member.endpoint} closed the connection: {redaction.reason(error)}")
             ) from error
         return _decode(member, path, response.status, data, answer)
 
@@ -163,9 +161,7 @@ class Members:
         except aiohttp.ClientConnectorCertificateError as error:
             text = f"the certificate of etcd at {member.endpoint} cannot be verified with the configured CA"
             raise NotSentError(
-                errors.IdentityError(
-                    f"{text}: {error.certificate_error}", hint="check the file given to --store-ca"
-                )
+                errors.IdentityError(f"{text}: {error.certificate_error}", hint="check the file given to --store-ca")
             ) from None
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             text = f"etcd at {member.endpoint} cannot be reached"
@@ -187,9 +183,7 @@ class Members:
             try:
                 version = await self._version(member, limit_s)
             except ConnectionClosedError as error:
-                cause = broken_connections.explain_tls_failure(
-                    error, member.endpoint, certified=self._has_client_cert
-                )
+                cause = broken_connections.explain_tls_failure(error, member.endpoint, certified=self._has_client_cert)
                 cause = cause or await self._diagnose(member, limit_s)
                 if cause is None:
                     raise
@@ -201,17 +195,13 @@ class Members:
             member.looked = now
 
     async def _version(self, member: Member, limit_s: float) -> messages.Version:
-        return await self.request(
-            member, messages.VERSION, b"", messages.Version, headers={}, limit_s=limit_s
-        )
+        return await self.request(member, messages.VERSION, b"", messages.Version, headers={}, limit_s=limit_s)
 
     async def _diagnose(self, member: Member, limit_s: float) -> errors.TiercastError | None:
         context = None if self._tls is None else _tls_context(self._access)
         if context is not None:
             context.set_alpn_protocols(["h2"])
-        return await broken_connections.diagnose(
-            member.endpoint, context, limit_s, certified=self._has_client_cert
-        )
+        return await broken_connections.diagnose(member.endpoint, context, limit_s, certified=self._has_client_cert)
 
     @property
     def _has_client_cert(self) -> bool:
@@ -226,8 +216,7 @@ class Members:
             raise errors.IdentityError(
                 f"etcd at {member.endpoint} belongs to another cluster: its cluster id is {cluster:x} (expected "
                 f"{self.cluster:x})",
-                hint="all endpoints must be members of one etcd cluster; check whether this member was "
-                "recreated",
+                hint="all endpoints must be members of one etcd cluster; check whether this member was recreated",
             )
 
     def _ensure_session(self) -> aiohttp.ClientSession:
@@ -291,9 +280,7 @@ def _tls_context(etcd_access: access.Access) -> ssl.SSLContext:
         try:
             tls.use_certificate(context, etcd_access.cert_pem.encode(), etcd_access.key_pem.encode())
         except (ssl.SSLError, ValueError) as error:
-            raise errors.UsageError(
-                "the store's client certificate does not match its private key"
-            ) from error
+            raise errors.UsageError("the store's client certificate does not match its private key") from error
     return context
 
 

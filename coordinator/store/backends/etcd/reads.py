@@ -100,9 +100,7 @@ class Reader:
         revision = self._root.etcd_revision(revision)
         return RangeQuery(self._root.to_etcd_key(start), end, limit, revision, counted=between is not None)
 
-    async def to_key_values(
-        self, items: tuple[messages.Item, ...], revision: int
-    ) -> tuple[port.KeyValue, ...]:
+    async def to_key_values(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
         """Convert etcd items to the store's key-value pairs. Large values are fetched from their chunks as of
         `revision`. Raises `ConflictError` if that revision is compacted.
         """

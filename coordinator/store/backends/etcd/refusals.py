@@ -87,12 +87,8 @@ _TEXTS: Final[Mapping[str, Classification]] = {
     "etcdserver: key is not provided": Classification(_F.REFUSED, errors.UsageError),
     "etcdserver: requested lease not found": Classification(_F.REFUSED, errors.NotFoundError),
     "etcdserver: lease already exists": Classification(_F.REFUSED, errors.InUseError),
-    "etcdserver: mvcc: required revision has been compacted": Classification(
-        _F.REFUSED, errors.ConflictError
-    ),
-    "etcdserver: mvcc: required revision is a future revision": Classification(
-        _F.REFUSED, FutureRevisionError
-    ),
+    "etcdserver: mvcc: required revision has been compacted": Classification(_F.REFUSED, errors.ConflictError),
+    "etcdserver: mvcc: required revision is a future revision": Classification(_F.REFUSED, FutureRevisionError),
     "etcdserver: key not found": Classification(_F.REFUSED, errors.ConflictError),
 }
 _CODES: Final[Mapping[int, Classification]] = {
@@ -114,8 +110,7 @@ _OWN_CERTIFICATE: Final = Classification(
 
 
 _HINTS: Final[Mapping[str, str]] = {
-    messages.COMPACT: "only a user with the root role can compact etcd; use `etcd "
-    "--auto-compaction-retention` instead"
+    messages.COMPACT: "only a user with the root role can compact etcd; use `etcd --auto-compaction-retention` instead"
 }
 """The hints for permission errors that do not concern keys, by API path."""
 

@@ -31,9 +31,7 @@ class _Change(NamedTuple):
 class SharedWatches:
     """The stream, the history, and the watches that follow them."""
 
-    def __init__(
-        self, stream: watcher.EtcdWatch, open_own: Callable[..., port.Watch], clock: effects.Clock
-    ) -> None:
+    def __init__(self, stream: watcher.EtcdWatch, open_own: Callable[..., port.Watch], clock: effects.Clock) -> None:
         """`stream` watches the whole store. `open_own` opens a stream, with the arguments of `open`."""
         self.open_own = open_own
         self._clock = clock
@@ -134,7 +132,7 @@ class SharedWatches:
 class SharedWatch:
     """A watch on a key prefix. It implements `port.Watch`, and only one task may use it."""
 
-    __slots__ = ("_closed", "_delivered", "_needs_reset", "_own", "_pending", "_shared", "_woken", "exact", "prefix")  # fmt: skip
+    __slots__ = ("_closed", "_delivered", "_needs_reset", "_own", "_pending", "_shared", "_woken", "exact", "prefix")
 
     def __init__(self, shared: SharedWatches, prefix: bytes, from_revision: int, *, exact: bool) -> None:
         self._shared, self.prefix, self.exact = shared, prefix, exact

@@ -95,9 +95,7 @@ class SpaceMonitor:
             if self._allowance_bytes > 0:
                 return
             await self._measure()
-            if self.space is not None and (
-                revision := self._plan.observe(self.space, self._gateway.revision)
-            ):
+            if self.space is not None and (revision := self._plan.observe(self.space, self._gateway.revision)):
                 # If etcd forbids the compaction, it grows, and the problem about its size opens.
                 with contextlib.suppress(errors.TiercastError):
                     await self._compact(revision)

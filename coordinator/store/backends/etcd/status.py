@@ -108,6 +108,5 @@ def _member_statuses(
     if group is None:
         return (port.MemberStatus(f"{header.member_id:x}", responder.endpoint),)
     return tuple(
-        port.MemberStatus(f"{member.ID:x}", " ".join((member.name, *member.clientURLs)))
-        for member in group.members
+        port.MemberStatus(f"{member.ID:x}", " ".join((member.name, *member.clientURLs))) for member in group.members
     )

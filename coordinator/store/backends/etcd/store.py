@@ -133,7 +133,7 @@ class EtcdStore:
         """Return the store's address, for display."""
         return str(self._access.address)
 
-    # --- keys -----------------------------------------------------------------------------------------------------------
+    # --- keys ---------------------------------------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> port.KeyValue | None:
         return await (await self.ensure_connected()).reader.get(key)
@@ -259,7 +259,7 @@ class EtcdStore:
         """Unregister a watch. The watch calls this method when it has closed."""
         self._watches.discard(watch)
 
-    # --- large values ---------------------------------------------------------------------------------------------------
+    # --- large values -------------------------------------------------------------------------------------------------
 
     async def _write_large_value_chunks(
         self, opened: administration.StoreHandle, parted: large_values.ChunkedTxn
@@ -287,11 +287,9 @@ class EtcdStore:
     def _maybe_delete_unused_chunks(self, opened: administration.StoreHandle) -> None:
         self._larges += 1
         if self._larges % TIDY_EVERY == 1 and (self._tidying is None or self._tidying.done()):
-            self._tidying = asyncio.ensure_future(
-                administration.delete_unused_chunks(self.gateway, opened.ours)
-            )
+            self._tidying = asyncio.ensure_future(administration.delete_unused_chunks(self.gateway, opened.ours))
 
-    # --- sessions and leases --------------------------------------------------------------------------------------------
+    # --- sessions and leases ------------------------------------------------------------------------------------------
 
     async def open_session(self) -> int:
         return await self._retry_on_level_change(self._open_session)
@@ -308,9 +306,7 @@ class EtcdStore:
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
         if not 0 < ttl_s < 2**31:
-            raise errors.UsageError(
-                f"the time to live of a lease must be above 0 and below {2**31} s, not {ttl_s:g} s"
-            )
+            raise errors.UsageError(f"the time to live of a lease must be above 0 and below {2**31} s, not {ttl_s:g} s")
         await self._open_for_write()
         await leases.check_guard(self, guard)
         lease = self._random_id() % LEASE_IDS or 1
@@ -378,25 +374,21 @@ class EtcdStore:
         if self._shared is not None:
             self._shared.compact(revision)
 
-    async def _send_exactly_once(
-        self, path: str, request: messages.Message, done: type[errors.TiercastError]
-    ) -> None:
+    async def _send_exactly_once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
         """Send a request that must take effect only once, and retry until its outcome is known.
 
         etcd rejects a repetition of the request with the error type `done`. On a retry, that error shows that an
         earlier attempt succeeded, so the call returns normally.
         """
         try:
-            await self.gateway.call(
-                path, request, messages.HeaderResponse, gateway.RetryMode.REPEATABLE, done
-            )
+            await self.gateway.call(path, request, messages.HeaderResponse, gateway.RetryMode.REPEATABLE, done)
         except gateway.AlreadyAppliedError:
             return
 
     def _random_id(self) -> int:
         return int(self._random.token(ID_BYTES), 16) or 1
 
-    # --- the store as a whole -------------------------------------------------------------------------------------------
+    # --- the store as a whole -----------------------------------------------------------------------------------------
 
     @property
     def revision(self) -> int:
@@ -470,8 +462,7 @@ class EtcdStore:
         members.
         """
         raise errors.RefusedError(
-            f"a store in etcd cannot be handed over to {len(members)} members, because etcd manages "
-            "its own members",
+            f"a store in etcd cannot be handed over to {len(members)} members, because etcd manages its own members",
             hint="use `etcdctl member add` to add a member to etcd",
         )
 
@@ -524,9 +515,7 @@ def _has_writes(txn: commands.Txn) -> bool:
 
 
 def _put_bytes(txn: commands.Txn) -> int:
-    return sum(
-        len(one.key) + len(one.value) for one in txn.success + txn.failure if isinstance(one, commands.Put)
-    )
+    return sum(len(one.key) + len(one.value) for one in txn.success + txn.failure if isinstance(one, commands.Put))
 
 
 async def _convert_operation_response(

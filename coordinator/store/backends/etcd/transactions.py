@@ -79,7 +79,7 @@ class DataLocation(msgspec.Struct, frozen=True):
         return keys.KeyLayout(self.prefix, self.root, self.revision_offset)
 
 
-# --- requests ------------------------------------------------------------------------------------------------------------
+# --- requests ---------------------------------------------------------------------------------------------------------
 
 
 def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int = 0) -> messages.Message:
@@ -93,9 +93,7 @@ def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int
             hint="split the transaction into several smaller ones",
         )
     guard = keys.guard_key(location.prefix)
-    internal_compares = [
-        compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision)
-    ]
+    internal_compares = [compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision)]
     check_reads = [range_request(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
@@ -266,7 +264,7 @@ def _delete_obsolete_results_op(root: keys.KeyLayout, request: commands.RequestI
     }
 
 
-# --- answers -------------------------------------------------------------------------------------------------------------
+# --- answers ----------------------------------------------------------------------------------------------------------
 
 
 def decode_outcome(

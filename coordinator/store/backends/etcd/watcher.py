@@ -58,7 +58,9 @@ class EtcdWatch:
     def __init__(
         self, owner: Owner, prefix: bytes, from_revision: int, *, exact: bool = False, is_shared: bool = False
     ) -> None:
-        """A stream that `is_shared` advances with the store's bookkeeping keys too, and its resets contain at most one key."""
+        """A stream that `is_shared` advances with the store's bookkeeping keys too, and its resets contain at most one
+        key.
+        """
         self._owner = owner
         self._is_shared = is_shared
         self._prefix = prefix
@@ -137,7 +139,7 @@ class EtcdWatch:
     def __exit__(self, *exc: object) -> None:
         self.close()
 
-    # --- one batch ------------------------------------------------------------------------------------------------------
+    # --- one batch ----------------------------------------------------------------------------------------------------
 
     async def _advance(self) -> port.Batch:
         while True:
@@ -174,9 +176,7 @@ class EtcdWatch:
         oldest, self._oldest = self._oldest, 0
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
 
-    async def _batch_or_restart(
-        self, opened: administration.StoreHandle, changes: list[messages.Change]
-    ) -> port.Batch:
+    async def _batch_or_restart(self, opened: administration.StoreHandle, changes: list[messages.Change]) -> port.Batch:
         """Convert etcd's changes to a batch of events, and fetch any large values. If the conversion fails or is
         cancelled, the watch stream restarts after the last delivered batch.
         """
@@ -205,9 +205,7 @@ class EtcdWatch:
         has lost data.
         """
         root, through = opened.root, self._owner.gateway
-        guard = await through.call(
-            messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range
-        )
+        guard = await through.call(messages.RANGE, {"key": keys.guard_key(opened.ours.prefix)}, messages.Range)
         now = administration.decode_guard(guard)
         # Compare only the root: the feature level may have risen.
         if now is None or now.root != opened.ours.root:
@@ -224,9 +222,7 @@ class EtcdWatch:
         try:
             async with asyncio.timeout(limit_s := through.timeout_s(POLL_INTERVAL_S)):
                 body = messages.encode({"create_request": request})
-                response = await through.members.send(
-                    member, messages.WATCH, body, headers, connect_s=limit_s
-                )
+                response = await through.members.send(member, messages.WATCH, body, headers, connect_s=limit_s)
         except (TimeoutError, aiohttp.ClientError):
             through.members.mark_failed(member)
             raise
@@ -241,9 +237,7 @@ class EtcdWatch:
 class _Stream:
     """The streamed response to one watch request."""
 
-    def __init__(
-        self, response: aiohttp.ClientResponse, member: members.Member, through: gateway.Gateway
-    ) -> None:
+    def __init__(self, response: aiohttp.ClientResponse, member: members.Member, through: gateway.Gateway) -> None:
         self._response = response
         self._member = member
         self._gateway = through
@@ -266,9 +260,7 @@ class _Stream:
         except msgspec.MsgspecError as error:
             raise errors.NoQuorumError("cannot read the watch stream from etcd") from error
         if watch_line.result is None:
-            raise self._cancelled_error(
-                watch_line.error.message if watch_line.error is not None else "no reason"
-            )
+            raise self._cancelled_error(watch_line.error.message if watch_line.error is not None else "no reason")
         if watch_line.result.compact_revision:
             self.compacted = watch_line.result.compact_revision
             return None

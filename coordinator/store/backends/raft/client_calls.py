@@ -140,8 +140,7 @@ class GroupCalls:
             if self._clock.monotonic() - started > (UNKNOWN_OUTCOME_S if maybe_applied else QUORUM_S):
                 if maybe_applied:
                     raise errors.UnknownOutcomeError(
-                        "the store lost its leader before the change was confirmed, and no new leader "
-                        "responded in time"
+                        "the store lost its leader before the change was confirmed, and no new leader responded in time"
                     )
                 raise errors.NoQuorumError("a majority of the store's members is not responding")
             await asyncio.sleep(RETRY_S)

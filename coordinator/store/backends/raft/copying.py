@@ -1,9 +1,9 @@
 """Copies the store to a server that will be a member of the next Raft group: first the state, and then the log as
 it grows.
 
-This module does no I/O. A `CopySender` (the sender) produces frames from one member's log and state, and a `CopyReceiver` (the
-receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that still has the
-entries that the copy lacks.
+This module does no I/O. A `CopySender` (the sender) produces frames from one member's log and state, and a
+`CopyReceiver` (the receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that
+still has the entries that the copy lacks.
 
 Invariants:
 
@@ -161,7 +161,8 @@ class CopyReceiver:
         for entry in entries:
             if entry.index != self.position.end.index + 1:
                 raise errors.ProtocolError(
-                    f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry {self.position.end.index}"
+                    f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry "
+                    f"{self.position.end.index}"
                 )
             if entry.kind == log.COMMAND:
                 state, _result = mvcc.apply(state, commands.decode_committed(entry.index, entry.data))

@@ -51,8 +51,8 @@ class Core:
         hard_state: tuple[int, str | None],
         jitter: Callable[[], float],
     ) -> None:
-        """Create the Raft state machine for one member. `raft_log` is the member's log, and `hard_state` is the pair (term,
-        vote) from its disk. `jitter` returns random numbers in [0, 1) for the election timeouts.
+        """Create the Raft state machine for one member. `raft_log` is the member's log, and `hard_state` is the pair
+        (term, vote) from its disk. `jitter` returns random numbers in [0, 1) for the election timeouts.
         """
         assert member in members, "the member must be listed in its own group"
         self.member = member
@@ -193,9 +193,7 @@ class Core:
         persist = messages.Persist(self.term, self._voted_for, entries=(noop,))
         return [messages.LeaderChanged(self.term, self.leader, leading=True), persist, *heartbeats]
 
-    def _on_vote_request(
-        self, sender: str, request: messages.VoteRequest, now: float
-    ) -> list[messages.Output]:
+    def _on_vote_request(self, sender: str, request: messages.VoteRequest, now: float) -> list[messages.Output]:
         if request.term > self.term and self._has_live_leader(now) and not request.is_transfer:
             return []  # a reconnecting member must not disrupt a leader that still reaches the others
         is_up_to_date = (request.last.term, request.last.index) >= (self.log.last.term, self.log.last_index)
@@ -227,9 +225,7 @@ class Core:
             self.leader is not None and now < self._last_leader_contact + ELECTION_S
         )
 
-    def _on_vote_response(
-        self, sender: str, response: messages.VoteResponse, now: float
-    ) -> list[messages.Output]:
+    def _on_vote_response(self, sender: str, response: messages.VoteResponse, now: float) -> list[messages.Output]:
         if not response.granted and response.term > self.term:
             return self._become_follower(response.term, None, now)
         is_expected = (
@@ -244,9 +240,7 @@ class Core:
 
     def _become_follower(self, term: int, leader: str | None, now: float) -> list[messages.Output]:
         """Become or remain a follower of `leader` in `term`."""
-        outputs: list[messages.Output] = (
-            self.leader_state.decline_read_barriers() if self.leader_state else []
-        )
+        outputs: list[messages.Output] = self.leader_state.decline_read_barriers() if self.leader_state else []
         if term > self.term:
             self.term, self._voted_for = term, None
             outputs.append(messages.Persist(self.term, self._voted_for))
@@ -280,9 +274,7 @@ class Core:
             return []
         return self._become_follower(term, sender, now)
 
-    def _on_append_entries(
-        self, sender: str, message: messages.AppendEntries, now: float
-    ) -> list[messages.Output]:
+    def _on_append_entries(self, sender: str, message: messages.AppendEntries, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, message.term, now)
         if outputs is None:
             return [self._append_response(sender, success=False)]
@@ -310,13 +302,9 @@ class Core:
     def _append_response(
         self, sender: str, index: int = 0, heartbeat_round: int = 0, *, success: bool = True
     ) -> messages.Output:
-        return messages.Send(
-            sender, messages.AppendResponse(self.term, success, index, heartbeat_round, self.full)
-        )
+        return messages.Send(sender, messages.AppendResponse(self.term, success, index, heartbeat_round, self.full))
 
-    def _conflicts_with_committed(
-        self, sender: str, prev: log.Position, entries: Sequence[log.Entry]
-    ) -> bool:
+    def _conflicts_with_committed(self, sender: str, prev: log.Position, entries: Sequence[log.Entry]) -> bool:
         """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
         is a conflict, the sender's messages are ignored from now on.
         """
@@ -336,11 +324,7 @@ class Core:
 
     def _is_conflicting(self, position: log.Position) -> bool:
         local_term = self.log.past_term(position.index)
-        return (
-            position.index <= self._known_commit_index
-            and local_term is not None
-            and local_term != position.term
-        )
+        return position.index <= self._known_commit_index and local_term is not None and local_term != position.term
 
     @property
     def is_isolated(self) -> bool:
@@ -349,9 +333,7 @@ class Core:
         This member still has those entries, so it ignores the members that lost them. If the current leader also
         has the entries, this member does not count as isolated.
         """
-        return bool(self.conflicting_members) and (
-            self.leader is None or self.leader in self.conflicting_members
-        )
+        return bool(self.conflicting_members) and (self.leader is None or self.leader in self.conflicting_members)
 
     def is_missing(self, committed: log.Position) -> bool:
         """Return whether a committed entry is missing from this member's log. `committed` is the entry's position,
@@ -376,9 +358,7 @@ class Core:
         committed = self.log.prev if term is None else log.Position(self._known_commit_index, term)
         return messages.LogSummary(self.term, self.log.last_index, committed)
 
-    def _on_lost_entries(
-        self, sender: str, message: messages.LostEntriesNotice, now: float
-    ) -> list[messages.Output]:
+    def _on_lost_entries(self, sender: str, message: messages.LostEntriesNotice, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, message.term, now)
         has_entry = (
             self.log.past_term(message.index) == message.entry_term
@@ -416,9 +396,7 @@ class Core:
         self.log.append(added)
         return [messages.Persist(self.term, self._voted_for, cut, added)]
 
-    def _on_install_snapshot(
-        self, sender: str, chunk: messages.InstallSnapshot, now: float
-    ) -> list[messages.Output]:
+    def _on_install_snapshot(self, sender: str, chunk: messages.InstallSnapshot, now: float) -> list[messages.Output]:
         outputs = self._accept_leader(sender, chunk.term, now)
         if outputs is None:
             return [self._append_response(sender, success=False)]
@@ -480,9 +458,7 @@ class Core:
         self.leader_state.on_persisted(event.position.index)
         return [*self._advance_commit(self.leader_state), *self.leader_state.announce_commit(self.commit)]
 
-    def _on_append_response(
-        self, sender: str, response: messages.AppendResponse, now: float
-    ) -> list[messages.Output]:
+    def _on_append_response(self, sender: str, response: messages.AppendResponse, now: float) -> list[messages.Output]:
         if response.term > self.term:
             return self._become_follower(response.term, None, now)
         if self.leader_state is None or response.term < self.term:
@@ -506,9 +482,7 @@ class Core:
             return []
         return self.leader_state.on_install_response(sender, response, now)
 
-    def _on_transfer_leadership(
-        self, event: messages.TransferLeadership, _now: float
-    ) -> list[messages.Output]:
+    def _on_transfer_leadership(self, event: messages.TransferLeadership, _now: float) -> list[messages.Output]:
         transferee = None if self.leader_state is None else self.leader_state.pick_transferee(event.to)
         return [] if transferee is None else [messages.Send(transferee, messages.TimeoutNow(self.term))]
 
@@ -564,9 +538,7 @@ _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list
     messages.DiskSpaceChanged: Core._on_disk_space,  # noqa: SLF001
 }
 
-_MESSAGES: Final[
-    Mapping[type[messages.Message], Callable[[Core, str, Any, float], list[messages.Output]]]
-] = {
+_MESSAGES: Final[Mapping[type[messages.Message], Callable[[Core, str, Any, float], list[messages.Output]]]] = {
     messages.VoteRequest: Core._on_vote_request,  # noqa: SLF001
     messages.VoteResponse: Core._on_vote_response,  # noqa: SLF001
     messages.AppendEntries: Core._on_append_entries,  # noqa: SLF001

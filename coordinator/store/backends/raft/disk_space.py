@@ -82,9 +82,7 @@ class DiskSpace:
         else:
             self.full, self.at = False, float("inf")
 
-    def filter_inputs(
-        self, inputs: Sequence[messages.Input], size_bytes: int, term: int
-    ) -> list[messages.Input]:
+    def filter_inputs(self, inputs: Sequence[messages.Input], size_bytes: int, term: int) -> list[messages.Input]:
         """Return the Raft inputs whose entries fit on the disk. The other inputs are dropped as if the network had
         lost them.
 
@@ -93,9 +91,7 @@ class DiskSpace:
         if self.full and not self._writer.has_space_with_margin(HARD_STATE_BYTES):
             inputs = [event for event in inputs if not _writes_hard_state(event, term)]
         return (
-            list(inputs)
-            if self._writer.has_space(size_bytes) or not size_bytes
-            else self._trim_appends_to_fit(inputs)
+            list(inputs) if self._writer.has_space(size_bytes) or not size_bytes else self._trim_appends_to_fit(inputs)
         )
 
     def _trim_appends_to_fit(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
@@ -155,9 +151,7 @@ class DiskSpace:
         if raft_core.leader_state is None or self._writer.has_space(size_bytes):
             return None
         if raft_core.pick_transferee(now) is not None:
-            return errors.NoQuorumError(
-                "the store leader's disk is full; leadership is moving to another member"
-            )
+            return errors.NoQuorumError("the store leader's disk is full; leadership is moving to another member")
         return errors.NoSpaceError(self._cause.message, hint=self._cause.hint)
 
 

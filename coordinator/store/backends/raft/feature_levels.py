@@ -54,7 +54,8 @@ class Levels:
 
     def next_upgrade_at(self, current_level: int) -> float | None:
         """Return the time of the Raft group's next automatic upgrade, or None if no upgrade is pending. An upgrade
-        counts only if older versions do not support the new feature level. `current_level` is the group's current level.
+        counts only if older versions do not support the new feature level. `current_level` is the group's current
+        level.
         """
         common = self.common_level
         return self._since[common] + RISE_AFTER_S if common > max(current_level, commands.RELEASED) else None

@@ -84,9 +84,7 @@ class Forwarder:
             self._proposed.pop(ticket, None)
         if response.position is None:
             if response.reason == _NO_SPACE:
-                raise errors.NoSpaceError(
-                    response.detail or "the store leader's disk is full", hint=_NO_SPACE_HINT
-                )
+                raise errors.NoSpaceError(response.detail or "the store leader's disk is full", hint=_NO_SPACE_HINT)
             raise errors.NoQuorumError("the store currently has no leader")
         return await self._member.result_at(response.position)
 
@@ -128,9 +126,7 @@ class Forwarder:
                 self._member.enqueue_input(messages.Received(sender, frame))
             case messages.Forward():
                 self._member.sender.record_forwarding(sender)
-                self._serve(
-                    self._propose_for(sender, frame), sender, messages.ForwardResponse(frame.ticket, None)
-                )
+                self._serve(self._propose_for(sender, frame), sender, messages.ForwardResponse(frame.ticket, None))
             case messages.ReadIndexRequest():
                 self._member.sender.record_forwarding(sender)
                 self._serve(
@@ -186,8 +182,8 @@ class Forwarder:
         self.fail_in_flight()
 
     def fail_in_flight(self, other: str | None = None) -> None:
-        """Fail the requests that were forwarded to the member `other` with `OutcomeUnknownError`, because their outcome is
-        unknown. If `other` is None, fail all forwarded requests.
+        """Fail the requests that were forwarded to the member `other` with `OutcomeUnknownError`, because their outcome
+        is unknown. If `other` is None, fail all forwarded requests.
         """
         waiting: list[tuple[str, asyncio.Future[Any]]] = [*self._proposed.values(), *self._requests.values()]
         for leader, future in waiting:
@@ -236,9 +232,7 @@ class Forwarder:
             reason = "declined"
         self._reply(sender, messages.ForwardResponse(request.ticket, position, reason, detail))
         if position is not None and self._origin.record_command(sender):
-            with contextlib.suppress(
-                errors.TiercastError, pending.OutcomeUnknownError, pending.OverwrittenError
-            ):
+            with contextlib.suppress(errors.TiercastError, pending.OutcomeUnknownError, pending.OverwrittenError):
                 await self._member.wait_applied(position.index)
                 self._member.transfer_leadership(sender)
 
@@ -278,9 +272,7 @@ class _OriginTracker:
         return bool(member) and self._count >= TRANSFER_COMMANDS and now - self._since >= TRANSFER_AFTER_S
 
 
-def _resolve(
-    waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, response: T
-) -> None:
+def _resolve(waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, response: T) -> None:
     """Deliver the response `response` to the caller that sent request number `ticket`. The response is ignored if the
     request was not addressed to `sender`.
     """

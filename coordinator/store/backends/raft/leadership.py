@@ -129,16 +129,8 @@ class LeaderState:
         streaming = {m: p for m, p in self.others.items() if p.mode is ReplicationMode.STREAM}
         if preferred is not None:
             candidate = streaming.get(preferred)
-            return (
-                preferred
-                if candidate and candidate.match == self._log.last_index and not candidate.full
-                else None
-            )
-        return (
-            max(streaming, key=lambda m: (streaming[m].match, not streaming[m].full, m))
-            if streaming
-            else None
-        )
+            return preferred if candidate and candidate.match == self._log.last_index and not candidate.full else None
+        return max(streaming, key=lambda m: (streaming[m].match, not streaming[m].full, m)) if streaming else None
 
     def pick_member_with_space(self, since: float) -> str | None:
         """Choose a follower to take over because the leader's disk is full. Return None if a handover would not
@@ -158,9 +150,7 @@ class LeaderState:
         """
         if not self.others or not (is_leader_full or any(map(_IS_FULL, self.others.values()))):
             return False
-        with_space = (not is_leader_full) + sum(
-            p.last_contact >= since and not p.full for p in self.others.values()
-        )
+        with_space = (not is_leader_full) + sum(p.last_contact >= since and not p.full for p in self.others.values())
         return with_space < self._majority_size
 
     def compaction_limit(self, since: float, index: int) -> int:
@@ -170,9 +160,7 @@ class LeaderState:
         entries after that snapshot. A follower counts only if it has responded since the time `since`.
         """
         ends = (
-            p.snapshot_end.index
-            for p in self.others.values()
-            if p.snapshot_end is not None and p.last_contact >= since
+            p.snapshot_end.index for p in self.others.values() if p.snapshot_end is not None and p.last_contact >= since
         )
         return min((index, *ends))
 
@@ -200,9 +188,7 @@ class LeaderState:
         last = self._log.last_index
         for member, progress in self.others.items():
             while (
-                progress.next <= last
-                and progress.mode is ReplicationMode.STREAM
-                and progress.in_flight < MAX_IN_FLIGHT
+                progress.next <= last and progress.mode is ReplicationMode.STREAM and progress.in_flight < MAX_IN_FLIGHT
             ):
                 outputs += self._append_messages(member, progress, commit)
         return outputs
@@ -227,11 +213,7 @@ class LeaderState:
         progress = self.others[member]
         progress.in_flight = progress.stalled_heartbeats = 0
         if progress.mode is ReplicationMode.SNAPSHOT:
-            return [
-                messages.SendChunk(
-                    member, self._term, max(progress.snapshot_offset, 0), progress.snapshot_end
-                )
-            ]
+            return [messages.SendChunk(member, self._term, max(progress.snapshot_offset, 0), progress.snapshot_end)]
         progress.mode = ReplicationMode.PROBE
         progress.next = (progress.conflict_index or max(progress.match, self._log.prev.index)) + 1
         return [self._heartbeat_message(member, progress, commit)]
@@ -286,7 +268,9 @@ class LeaderState:
     def on_append_response(
         self, member: str, response: messages.AppendResponse, now: float, commit: int
     ) -> list[messages.Output]:
-        """Update a follower's replication progress from its response to an `AppendEntries` message of the current term."""
+        """Update a follower's replication progress from its response to an `AppendEntries` message of the
+        current term.
+        """
         progress = self.others[member]
         progress.last_contact, progress.full = now, response.full
         progress.round = max(progress.round, response.round)
@@ -316,9 +300,7 @@ class LeaderState:
             return self._verify_suspected_entry_loss(member, progress, response.round, commit)
         return self._handle_mismatch(member, progress, response.index, commit)
 
-    def on_install_response(
-        self, member: str, response: messages.InstallResponse, now: float
-    ) -> list[messages.Output]:
+    def on_install_response(self, member: str, response: messages.InstallResponse, now: float) -> list[messages.Output]:
         """Handle a follower's acknowledgement of a snapshot chunk, and return the output that sends the next chunk.
         A duplicate acknowledgement is ignored.
         """
@@ -350,7 +332,8 @@ class LeaderState:
         if not self._barriers:
             return []
         if self._log.term_at(commit) != self._term:
-            return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
+            # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
+            return []
         if self.others:
             acknowledged_rounds = sorted(map(_ROUND, self.others.values()), reverse=True)
             self._confirmed_round = max(self._confirmed_round, acknowledged_rounds[self._majority_size - 2])
@@ -380,16 +363,12 @@ class LeaderState:
             progress.loss_check_round = self._round
             return [self._heartbeat_message(member, progress, commit)]
         return (
-            self._handle_lost_entries(member, progress, commit)
-            if heartbeat_round >= progress.loss_check_round
-            else []
+            self._handle_lost_entries(member, progress, commit) if heartbeat_round >= progress.loss_check_round else []
         )
 
-    def _handle_mismatch(
-        self, member: str, progress: Progress, index: int, commit: int
-    ) -> list[messages.Output]:
-        """Handle a follower that rejected an `AppendEntries` because its log is shorter than the leader's log or differs
-        from it. The leader retries from `index`, where the two logs may match.
+    def _handle_mismatch(self, member: str, progress: Progress, index: int, commit: int) -> list[messages.Output]:
+        """Handle a follower that rejected an `AppendEntries` because its log is shorter than the leader's log or
+        differs from it. The leader retries from `index`, where the two logs may match.
         """
         if progress.mode is ReplicationMode.SNAPSHOT and index < self._log.prev.index:
             return []

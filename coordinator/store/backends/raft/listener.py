@@ -35,8 +35,8 @@ class Listener:
         context: Callable[[], ssl.SSLContext],
         protocol_factory: Callable[[], asyncio.BaseProtocol],
     ) -> None:
-        """Start listening. `protocol_factory` creates the protocol for each connection. Raises `OSError` if the address is
-        not available.
+        """Start listening. `protocol_factory` creates the protocol for each connection. Raises `OSError` if the address
+        is not available.
         """
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         self._listener = socket.create_server(address, family=family, backlog=limits.LISTEN_BACKLOG)

@@ -49,9 +49,7 @@ def find_missing(
         if raft_core.is_missing(summary.committed)
     ]
     if any(raft_core.is_missing(log.Position(one.index, one.term)) for one in seen):
-        losses.append(
-            "servers have seen a newer store than this one, so the store has lost acknowledged writes"
-        )
+        losses.append("servers have seen a newer store than this one, so the store has lost acknowledged writes")
     return tuple(losses)
 
 

@@ -52,7 +52,9 @@ class StateMachine:
         self._changed: asyncio.Event | None = None
 
     def prepare(self, entry: log.Entry) -> None:
-        """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before `commit`."""
+        """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before
+        `commit`.
+        """
         if entry.index == self.applied + 1 and entry.kind == log.COMMAND:
             with contextlib.suppress(commands.AboveLevelError):  # `commit` reports it
                 command, state = commands.decode_committed(entry.index, entry.data), self.replica.state

@@ -134,12 +134,10 @@ class Member:
 
     # Called by other parts.
 
-    def attach(
-        self, links: Links, on_leader_changed: Callable[[], None], catch_up: Callable[[], None]
-    ) -> None:
-        """Connect the member to the network, so that it sends its frames through `links`. The callback `on_leader_changed` is
-        called when the leader changes. The callback `catch_up` is called when this member turns out to have lost
-        entries.
+    def attach(self, links: Links, on_leader_changed: Callable[[], None], catch_up: Callable[[], None]) -> None:
+        """Connect the member to the network, so that it sends its frames through `links`. The callback
+        `on_leader_changed` is called when the leader changes. The callback `catch_up` is called when this member turns
+        out to have lost entries.
         """
         self._links, self._fail_in_flight, self._catch_up = links, on_leader_changed, catch_up
 
@@ -153,12 +151,7 @@ class Member:
 
     def submit(self, submission: pending.Submission) -> None:
         """Queue a command, or reject it at once if this member is not the leader or the queue is full."""
-        if (
-            self._closing
-            or self.core.leader_state is None
-            or self.core.conflicting_members
-            or self._proposals.is_full
-        ):
+        if self._closing or self.core.leader_state is None or self.core.conflicting_members or self._proposals.is_full:
             submission.reject(errors.NoQuorumError("this member cannot append the command now"))
         else:
             self._proposals.append(submission)
@@ -407,11 +400,7 @@ class Member:
         """Reserve disk space for the queued commands, and then propose them to the Raft state machine."""
         batch, size = self._proposals.take_batch()
         outputs: list[messages.Output] = []
-        if (
-            self.disk_space.full
-            or self.core.full
-            or self.disk_space.needs_reservation(size, self._clock.monotonic())
-        ):
+        if self.disk_space.full or self.core.full or self.disk_space.needs_reservation(size, self._clock.monotonic()):
             for space_input in await self._reserve_space(size):
                 outputs += self.core.handle(space_input, self._clock.monotonic())
         now = self._clock.monotonic()
@@ -427,11 +416,7 @@ class Member:
         now = self._clock.monotonic()
         if self.disk_space.needs_reservation(size_bytes, now):
             await self._disk.run(lambda: self.disk_space.reserve(size_bytes, now))
-        return (
-            []
-            if self.disk_space.full == self.core.full
-            else [messages.DiskSpaceChanged(self.disk_space.full)]
-        )
+        return [] if self.disk_space.full == self.core.full else [messages.DiskSpaceChanged(self.disk_space.full)]
 
     def _write(self, persists: list[messages.Persist]) -> "asyncio.Future[None]":
         """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
@@ -552,9 +537,7 @@ class Member:
         await self.compactor.install(end, after.last)
         self.machine.replace(end, loaded.state)
         self._snapshot_at = end.index
-        self._perform(
-            self.core.handle(messages.SnapshotInstalled(sender, end, terms), self._clock.monotonic())
-        )
+        self._perform(self.core.handle(messages.SnapshotInstalled(sender, end, terms), self._clock.monotonic()))
 
     # Closing.
 

@@ -17,9 +17,7 @@ from coordinator.support import renamed_fields
 # Messages.
 
 
-class VoteRequest(
-    msgspec.Struct, frozen=True, array_like=True, tag=1, metaclass=renamed_fields.RenamedFields
-):
+class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, metaclass=renamed_fields.RenamedFields):
     """A message that requests a vote in `term`. If `pre` is set, the message is a pre-vote: it only asks whether
     the vote would be granted, and changes nothing.
 
@@ -34,8 +32,8 @@ class VoteRequest(
 
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The response to a `VoteRequest` message. If the vote is granted, `term` is the requested term. Otherwise it is the
-    responding member's own term.
+    """The response to a `VoteRequest` message. If the vote is granted, `term` is the requested term. Otherwise it is
+    the responding member's own term.
     """
 
     term: int
@@ -56,8 +54,8 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A follower's response to an `AppendEntries` message. On success, the follower's log matches the leader's log up to
-    `index`. On failure, the leader should retry from `index`.
+    """A follower's response to an `AppendEntries` message. On success, the follower's log matches the leader's log up
+    to `index`. On failure, the leader should retry from `index`.
     """
 
     term: int
@@ -98,13 +96,12 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=11):
     term: int
 
 
-class LostEntriesNotice(
-    msgspec.Struct, frozen=True, array_like=True, tag=12, metaclass=renamed_fields.RenamedFields
-):
+class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12, metaclass=renamed_fields.RenamedFields):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
-    Older versions do not know this message. The leader therefore sends it only to members that have sent a `LogSummary`.
+    Older versions do not know this message. The leader therefore sends it only to members that have sent a
+    `LogSummary`.
     """
 
     term: int
@@ -166,8 +163,8 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The leader's response to a request for a read barrier (`ReadIndexRequest`). `index` is the log index that must be applied
-    before the read, or None if the barrier failed.
+    """The leader's response to a request for a read barrier (`ReadIndexRequest`). `index` is the log index that must be
+    applied before the read, or None if the barrier failed.
     """
 
     ticket: int
@@ -212,8 +209,8 @@ class Persisted(msgspec.Struct, frozen=True):
 
 
 class Snapshotted(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
-    """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `compact_index` may be
-    removed.
+    """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `compact_index`
+    may be removed.
     """
 
     compact_index: int
@@ -306,8 +303,9 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class SendChunk(msgspec.Struct, frozen=True):
-    """An output that tells the caller to send the snapshot chunk at `offset` to the member `to`, in an `InstallSnapshot`
-    message. If a transfer is in progress, `end` identifies its snapshot. Otherwise the newest snapshot is used.
+    """An output that tells the caller to send the snapshot chunk at `offset` to the member `to`, in an
+    `InstallSnapshot` message. If a transfer is in progress, `end` identifies its snapshot. Otherwise the newest
+    snapshot is used.
     """
 
     to: str
@@ -375,15 +373,4 @@ class CatchUp(msgspec.Struct, frozen=True):
     """
 
 
-Output = (
-    Persist
-    | Send
-    | SendChunk
-    | SaveChunk
-    | Commit
-    | Accepted
-    | Declined
-    | ReadReady
-    | LeaderChanged
-    | CatchUp
-)
+Output = Persist | Send | SendChunk | SaveChunk | Commit | Accepted | Declined | ReadReady | LeaderChanged | CatchUp

@@ -140,9 +140,7 @@ class IncomingConnection(asyncio.BufferedProtocol):
             size, flags = HEAD.unpack_from(self._stage, position)
             limit = limits.FRAME_BYTES_UNAUTHENTICATED if self._sender is None else FRAGMENT_BYTES
             if size > limit:
-                raise errors.ProtocolError(
-                    f"a frame from the peer is too large: {size} bytes (limit {limit})"
-                )
+                raise errors.ProtocolError(f"a frame from the peer is too large: {size} bytes (limit {limit})")
             begin, end = position + HEAD.size, position + HEAD.size + size
             if end <= self._staged:
                 self._on_fragment(flags, bytes(self._stage[begin:end]))

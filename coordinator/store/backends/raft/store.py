@@ -185,9 +185,7 @@ class RaftStore:
         leader_state, now = self._member.core.leader_state, self._clock.monotonic()
         others = leader_state.others if leader_state is not None else {}
         return tuple(
-            port.MemberStatus(
-                name, "", others[name].match, now - others[name].last_contact, others[name].disk_note
-            )
+            port.MemberStatus(name, "", others[name].match, now - others[name].last_contact, others[name].disk_note)
             if name in others
             else port.MemberStatus(name)
             for name in self._member.opened.identity.members
@@ -327,9 +325,7 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     forwarder = forwarding.Forwarder(raft_member, random)
     links = transport.Transport(opened.identity.member, cluster, group, forwarder, random)
     forwarder.attach(links)
-    store = RaftStore(
-        raft_member, store_files, clock, client_calls.GroupCalls(forwarder, clock), (links, forwarder)
-    )
+    store = RaftStore(raft_member, store_files, clock, client_calls.GroupCalls(forwarder, clock), (links, forwarder))
     await _or_close(store, links.start())
     return store
 

@@ -229,9 +229,7 @@ class Transport:
             tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
             outgoing.certificate = tls.getpeercert(binary_form=True)
             if self.identify(outgoing.certificate) != other:
-                raise errors.IdentityError(
-                    f"a different member responds at the address of store member {other}"
-                )
+                raise errors.IdentityError(f"a different member responds at the address of store member {other}")
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
             hello = msgspec.structs.replace(self._hello, summary=self._events.log_summary())
             _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
@@ -311,8 +309,8 @@ class SendQueue:
         self._wake.set()
 
     def put(self, data: bytes, *, bulk: bool, is_retried: bool = False) -> None:
-        """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `is_retried` means that
-        the sender retries until it gets a response, so the message may be dropped if the queue is long.
+        """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `is_retried` means
+        that the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """
         if self._try_write(data, bulk=bulk):
             return
@@ -327,13 +325,7 @@ class SendQueue:
     def _try_write(self, data: bytes, *, bulk: bool) -> bool:
         """Write a short message at once if nothing is waiting before it, which spares a switch of tasks."""
         idle = self._idle_transport
-        if (
-            idle is None
-            or self._bytes
-            or len(data) > DIRECT_BYTES
-            or idle.get_write_buffer_size()
-            or idle.is_closing()
-        ):
+        if idle is None or self._bytes or len(data) > DIRECT_BYTES or idle.get_write_buffer_size() or idle.is_closing():
             return False
         flags = peer_connection.BULK | peer_connection.LAST if bulk else peer_connection.LAST
         idle.write(peer_connection.HEAD.pack(len(data), flags) + data)

@@ -55,9 +55,7 @@ def release_signs(world, file, options):
 )
 def release_broken_signs(world, file, options, noticed):
     if "sign" in world.document["templates"]:
-        changes.apply_broken(
-            world, "sign_version", _set_version(world), f"{_scope(world, file)} {options}", noticed
-        )
+        changes.apply_broken(world, "sign_version", _set_version(world), f"{_scope(world, file)} {options}", noticed)
 
 
 @registry.action(weight=4, needs=_has_signs, often=registry.has_windows, site=registry.site, file=FILES)
@@ -72,14 +70,10 @@ def release_both(world, options):
         changes.apply(world, _set_version(world), options, release=1)
 
 
-@registry.action(
-    weight=3, needs=_are_declared, often=registry.has_windows, settings=tuple(SETTINGS), file=FILES
-)
+@registry.action(weight=3, needs=_are_declared, often=registry.has_windows, settings=tuple(SETTINGS), file=FILES)
 def set_signs_rollout(world, settings, file):
     if teams.declared(world.document):
-        world.apply(
-            lambda wanted: teams.declared(wanted).update(signs=SETTINGS[settings]), _scope(world, file)
-        )
+        world.apply(lambda wanted: teams.declared(wanted).update(signs=SETTINGS[settings]), _scope(world, file))
 
 
 @registry.action(
@@ -189,6 +183,4 @@ def expect_signs(world, site, versions):
 @registry.action(weight=0, site=registry.site)
 def pin_version(world, site):
     """Keep a site on the shop's current release."""
-    world.apply(
-        lambda wanted: wanted["sites"][site]["variables"].update(version=wanted["variables"]["version"])
-    )
+    world.apply(lambda wanted: wanted["sites"][site]["variables"].update(version=wanted["variables"]["version"]))

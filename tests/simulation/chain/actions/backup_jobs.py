@@ -26,9 +26,7 @@ def _dump(world, process, _command):
 
 def _check_dump(world, server, attempts, ticket):
     if attempts > 1 + RETRIES and not world.records.disturbances:
-        raise BrokenPromiseError(
-            "P7", f"the run with the ticket {ticket} started {attempts} times on {server}"
-        )
+        raise BrokenPromiseError("P7", f"the run with the ticket {ticket} started {attempts} times on {server}")
     local = [one.run for one in programs.of(world.servers[server], "db")]
     runs = (run for run in world.records.runs if run.program == "db" and run.server == server)
     was_active = any(run.is_active and run.ended_at > KERNEL.now - 2 for run in runs)
@@ -75,17 +73,14 @@ def dump_database(world, site, fails):
             raise BrokenPromiseError("P7", f"the last run of {job['role']} is missing from its history")
 
 
-@registry.action(
-    weight=1, needs=lambda draw: any(branch.jobs for branch in draw.branches), site=registry.site
-)
+@registry.action(weight=1, needs=lambda draw: any(branch.jobs for branch in draw.branches), site=registry.site)
 def await_nightly_report(world, site):
     """A job starts at the time that `jobs` announces, whether or not its worker process is dormant."""
     listed = world.tiercast("jobs", "report-*", "--site", site, "-o", "json")
     idle = [
         job
         for job in ([] if listed.status else listed.json()["jobs"])
-        if job["next_run"] > KERNEL.wall + NOTICE_S
-        and not programs.of(world.servers[job["server"]], "report")
+        if job["next_run"] > KERNEL.wall + NOTICE_S and not programs.of(world.servers[job["server"]], "report")
     ]
     if not idle:
         return
@@ -93,9 +88,7 @@ def await_nightly_report(world, site):
     world.skip(idle[0]["next_run"] - KERNEL.wall - NOTICE_S / 2)
     world.wait(NOTICE_S)
     is_calm = not world.records.disturbances and len(world.records.requests) == 1
-    if is_calm and not any(
-        run.role == idle[0]["role"] and run.started_at > began for run in world.records.runs
-    ):
+    if is_calm and not any(run.role == idle[0]["role"] and run.started_at > began for run in world.records.runs):
         raise BrokenPromiseError("P7", f"{idle[0]['role']} did not start at its scheduled time")
 
 

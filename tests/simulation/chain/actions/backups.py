@@ -46,9 +46,7 @@ def restore(world, place, listen, mishap, decision):
         _fail_to_restore(world, new, archive, mishap)
     words = ("server", "restore", archive, *FROM_STDIN, "--listen", listen, "--yes")
     address = new.machine.addresses[0]
-    moved = document.edited(
-        world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan=address)
-    )
+    moved = document.edited(world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan=address))
     summary = world.request("restore", words, moved, run=new.tiercast, must=True, **PASSPHRASE).output
     for request in world.records.accepted() if "the recovery makes it permanent" in summary else ():
         request.confirmed_at = min(request.confirmed_at, KERNEL.now)
@@ -73,7 +71,9 @@ def overwrite(world):
 
 
 def repair_again(world):
-    """The last abort may have undone an adoption or the replacement of a lost secret, which `status` then asks for again."""
+    """The last abort may have undone an adoption or the replacement of a lost secret, which `status` then asks for
+    again.
+    """
     if world.notes.get("adopted") and world.tiercast("status", "-o", "json").json().get("newer_sites"):
         world.request("rollback", ("recovery", "overwrite", "--yes"), must=True)
     if any(one.kind == "restore" for one in world.records.requests):
@@ -89,9 +89,7 @@ def repair_after_adoption(world):
 @registry.action(weight=0)
 def plan_with_former_address(world):
     """The operator has not corrected the head office's address in the file."""
-    old = document.edited(
-        world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan="10.0.0.11")
-    )
+    old = document.edited(world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan="10.0.0.11"))
     world.write(old, "old.json")
     result = world.tiercast("plan", "old.json", "--window", "22:00-05:00")
     assert "the address in your file is outdated" in result.output + result.errors, result
@@ -146,6 +144,4 @@ def _replace_lost_secrets(world):
 
 def _have_all_connected(world):
     rows = world.tiercast("servers", "-o", "json")
-    return rows.status == 0 and all(
-        row["linked"] or row["sync"] in {"parked", "expelled"} for row in rows.json()
-    )
+    return rows.status == 0 and all(row["linked"] or row["sync"] in {"parked", "expelled"} for row in rows.json())

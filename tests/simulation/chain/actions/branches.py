@@ -82,14 +82,10 @@ def _expel(world, server):
         world.disturb("expel", server)
     if result.status or re.search(r"still run|programs again", result.output + result.errors):
         return
-    world.final_checks.append(
-        lambda: [f"{run} serves, and `server expel` did not say so" for run in serving()]
-    )
+    world.final_checks.append(lambda: [f"{run} serves, and `server expel` did not say so" for run in serving()])
 
     def serving():
-        return [
-            run for run in world.records.running() if run.server == server.name and run.serves(KERNEL.now)
-        ]
+        return [run for run in world.records.running() if run.server == server.name and run.serves(KERNEL.now)]
 
     if not world.wait_for(STOP_S, lambda: not serving()):
         raise BrokenPromiseError("P4", f"{serving()[0]} still serves, and `server expel` did not say so")
@@ -127,9 +123,7 @@ def _join_at_last(world, server):
     if any(one.kind == "restore" for one in world.records.accepted()):
         if _join(world, server):
             return
-        world.tiercast(
-            "server", "expel", server.name, "--yes"
-        )  # a late site has reported an earlier replacement
+        world.tiercast("server", "expel", server.name, "--yes")  # a late site has reported an earlier replacement
     _join(world, server, must=True)
 
 

@@ -10,9 +10,7 @@ START_S = 90.0  # the turns of a site's replicas
 
 
 def _offline_sites(world):
-    return sorted(
-        {one.site for one in world.records.disturbed(KERNEL.now, only={"line"})} & world.branches.keys()
-    )
+    return sorted({one.site for one in world.records.disturbed(KERNEL.now, only={"line"})} & world.branches.keys())
 
 
 def _needy_site(draw):

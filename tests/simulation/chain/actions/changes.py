@@ -71,9 +71,7 @@ def scale_shops(world, server, options):
         world.apply(lambda wanted: document.remove_role(wanted, role), options)
 
 
-@registry.action(
-    weight=1, options=registry.options, seconds=(3, 20), then=("--prepared", "--prepared", "--withdraw")
-)
+@registry.action(weight=1, options=registry.options, seconds=(3, 20), then=("--prepared", "--prepared", "--withdraw"))
 def prepare(world, options, seconds, then):
     if world.apply(_set_version(world), "--prepare", "prepare").status == 0:
         world.wait(seconds)
@@ -150,14 +148,11 @@ def check_possible(result):
         raise BrokenPromiseError("P7", f"rule {rule[0]} prevents the way back: {result.errors}")
 
 
-@registry.action(
-    weight=1, part=registry.UNDO, when=lambda world: world.records.accepted()[-1].option("confirm")
-)
+@registry.action(weight=1, part=registry.UNDO, when=lambda world: world.records.accepted()[-1].option("confirm"))
 def confirm(world):
     if world.tiercast("rollout", "confirm").status != 4:
         for request in (
-            world.records.requests[-1:]
-            + [one for one in world.records.accepted() if one.option("confirm")][-1:]
+            world.records.requests[-1:] + [one for one in world.records.accepted() if one.option("confirm")][-1:]
         ):
             request.confirmed_at = KERNEL.now
 

@@ -37,14 +37,10 @@ def _is_reported(world, copy):
 def _copy_of(world, original, place):
     """`beside` is another address in the same network, and `elsewhere` the same address in another network."""
     machine = original.machine
-    address = (
-        machine.addresses[0] if place == "elsewhere" else f"{machine.addresses[0].rpartition('.')[0]}.250"
-    )
+    address = machine.addresses[0] if place == "elsewhere" else f"{machine.addresses[0].rpartition('.')[0]}.250"
     lan = "workshop" if place == "elsewhere" else machine.lan
     copy = servers.Server(world, f"{original.name}-clone", original.site, address, lan)
-    shutil.copytree(
-        original.directory, copy.directory, symlinks=True, ignore=shutil.ignore_patterns("*.sock", "wake")
-    )
+    shutil.copytree(original.directory, copy.directory, symlinks=True, ignore=shutil.ignore_patterns("*.sock", "wake"))
     copy.machine.start_program = _start_program
     copy.machine.activations = []
     return copy

@@ -1,4 +1,6 @@
-"""The team of the signs adds a migration step with `runs_with`, and a variable sets the `count` of a pool of workers."""
+"""The team of the signs adds a migration step with `runs_with`, and a variable sets the `count` of a pool
+of workers.
+"""
 
 import functools
 import pathlib

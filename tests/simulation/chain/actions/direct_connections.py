@@ -108,6 +108,4 @@ def expect_direct_calls(world):
     """For stories: the last program had a direct connection, and all of its calls have succeeded."""
     program = world.notes["direct program"]
     if not program.is_direct or len(program.acknowledged) != 2 * ROUNDS or program.stored is None:
-        raise BrokenPromiseError(
-            "story", f"only {program.acknowledged} were written; direct: {program.is_direct}"
-        )
+        raise BrokenPromiseError("story", f"only {program.acknowledged} were written; direct: {program.is_direct}")

@@ -87,9 +87,7 @@ def _is_removable(world, what, server, **_):
     return _roles(world.document, server, what)
 
 
-@registry.action(
-    weight=3, when=_is_removable, what=("db", "shop", "ic", "server"), server=registry.server, **APPLIED
-)
+@registry.action(weight=3, when=_is_removable, what=("db", "shop", "ic", "server"), server=registry.server, **APPLIED)
 def remove(world, what, server, options, release):
     def edit(wanted):
         servers = wanted["structure"][document.site_of(wanted, server)]

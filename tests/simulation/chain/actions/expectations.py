@@ -32,9 +32,7 @@ def expect_output(world, text, absent):
 @registry.action(weight=0, server=registry.server, text=("",), absent=("",))
 def expect_summary(world, server, text, absent):
     """Check the output of `server status` on a server, or of `status` if the server is the head office's."""
-    result = (
-        world.tiercast("status") if server == "hq1" else world.servers[server].tiercast("server", "status")
-    )
+    result = world.tiercast("status") if server == "hq1" else world.servers[server].tiercast("server", "status")
     if text not in result.output or (absent and absent in result.output):
         raise BrokenPromiseError("story", f"the status on {server} is:\n{result.output}")
 

@@ -48,9 +48,7 @@ def fill_line(world, site, kbit, urgent):
     if shell_s is not None:
         bandwidth.check_shell(site, shell_s, len(remote.OUTPUT), kbit * 125)
     for direction in samples[-1][1]:
-        bandwidth.check_rate(
-            site, direction[0], [(at, sizes[direction]) for at, sizes in samples], kbit * 125
-        )
+        bandwidth.check_rate(site, direction[0], [(at, sizes[direction]) for at, sizes in samples], kbit * 125)
 
 
 def _is_in_force(world, site, limit):

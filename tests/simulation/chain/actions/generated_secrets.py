@@ -9,9 +9,7 @@ def _generate(number):
     secret_values.password = lambda _key, _name, _occasion: f"password {number}".encode()
 
 
-@registry.action(
-    weight=1, needs=lambda draw: draw.chain.secrets, program=("shop", "db"), options=registry.options
-)
+@registry.action(weight=1, needs=lambda draw: draw.chain.secrets, program=("shop", "db"), options=registry.options)
 def rotate_all(world, program, options):
     listed = world.tiercast("secret", "list", f"{program}/", "-o", "name")
     if listed.status == 0 and listed.output:

@@ -29,9 +29,7 @@ def render_file(world, server):
     """P7: `kv render --local` writes the value of the server's copy, or fails and keeps the old file."""
     host = world.servers[server]
     template, file = (pathlib.Path(f"flags.{suffix}") for suffix in ("j2", "conf"))
-    template.write_text(
-        f"{{{{ key('{KEY}', '') }}}} {{{{ keys('flags/').sale | default('') }}}}", encoding="utf-8"
-    )
+    template.write_text(f"{{{{ key('{KEY}', '') }}}} {{{{ keys('flags/').sale | default('') }}}}", encoding="utf-8")
     file.write_text("old", encoding="utf-8")
     before = host.tiercast("kv", "get", "--local", KEY).output.strip()
     result = host.tiercast("kv", "render", "--local", template, file)
@@ -49,12 +47,6 @@ def _without(world, value):
     """Return the undisturbed servers that do not have the value."""
     since = KERNEL.now - 15
     names = [
-        one
-        for one in world.document["servers"]
-        if not world.records.disturbed(since, server=one, ignoring={"cut"})
+        one for one in world.document["servers"] if not world.records.disturbed(since, server=one, ignoring={"cut"})
     ]
-    return [
-        one
-        for one in names
-        if world.servers[one].tiercast("kv", "get", "--local", KEY).output.strip() != value
-    ]
+    return [one for one in names if world.servers[one].tiercast("kv", "get", "--local", KEY).output.strip() != value]

@@ -82,9 +82,7 @@ def drain_worker(world, site, cause, restarts_agent):
     world.wait(JOB_S / 2)
     status, others = server.tiercast("server", "status", "-o", "json"), _workers(server)
     world.wait_for(JOB_S, lambda: not worker.is_alive)
-    if not world.records.disturbed(
-        began, server=server.name, only={"power", "crash", "pause", "disk", "stop"}
-    ):
+    if not world.records.disturbed(began, server=server.name, only={"power", "crash", "pause", "disk", "stop"}):
         _require(worker.status == 0, f"the job of {role} was killed with status {worker.status}")
         _require(others == [worker], f"{role} ran {len(others)} times during its stop")
         _require(

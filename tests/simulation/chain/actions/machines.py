@@ -85,9 +85,7 @@ def wipe(world, server, folder):
         world.disturb("ledger", wiped, 5)
     wiped.delete(folder)
     wiped.disk = KERNEL.number()
-    if (
-        folder == "ledger" and world.chain.public
-    ):  # the server was enrolled before the head office went behind NAT
+    if folder == "ledger" and world.chain.public:  # the server was enrolled before the head office went behind NAT
         world.at_end(lambda: _bring_addresses(world, wiped))
 
 

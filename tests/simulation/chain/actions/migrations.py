@@ -27,7 +27,9 @@ def _restart_coordinator(_world, wanted, _server):
 
 
 def _force_address(world, wanted, server):
-    """The override lets the address change in one step. The earlier document lacks it, so the undo needs a migration."""
+    """The override lets the address change in one step. The earlier document lacks it, so the undo needs a
+    migration.
+    """
     _change_address(world, wanted, server)
     wanted["overrides"] = {"D3": {"author": "ada", "reason": "both addresses work", "expires": "2025-03-20"}}
 

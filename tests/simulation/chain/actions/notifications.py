@@ -68,9 +68,7 @@ def remove_receiver(world):
     world.apply(lambda document: document.pop("notify", None))
 
 
-@registry.fault(
-    weight=1, when=lambda world, **_: "messages" in world.notes, seconds=(12, 45), status=(503, 429)
-)
+@registry.fault(weight=1, when=lambda world, **_: "messages" in world.notes, seconds=(12, 45), status=(503, 429))
 def break_webhook(world, seconds, status):
     world.notes["webhook down"] = status
     KERNEL.after(seconds, world.notes.pop, "webhook down", None)

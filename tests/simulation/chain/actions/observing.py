@@ -70,11 +70,7 @@ def _is_at_rest(records, since):
     if now - max([since, *moments]) < REST_S:
         return False
     lacks_fix = any(any(releases.missing_fixes(own, now)) for own in applications.views(records))
-    if (
-        customers.is_switching(records, now)
-        or lacks_fix
-        or any(applications.delayed(records, now, KERNEL.wall))
-    ):
+    if customers.is_switching(records, now) or lacks_fix or any(applications.delayed(records, now, KERNEL.wall)):
         return False
     is_taking_over = service.without_active(records, now) and len(records.disturbed(now)) == 1
     return not is_taking_over and not any(addresses.misdirected(records, now))
@@ -181,9 +177,7 @@ def _programs(world, revision, server):
     if "variables" not in known[revision]:  # a step of a migration is not a document of the operator
         return {}
     placed = document.places(known[revision])
-    return {
-        role: one for role, one in document.programs(known[revision], {}).items() if placed[role][1] == server
-    }
+    return {role: one for role, one in document.programs(known[revision], {}).items() if placed[role][1] == server}
 
 
 def is_active(world, wanted):

@@ -9,7 +9,9 @@ from tests.simulation.chain.records import BrokenPromiseError
 
 @registry.action(weight=0, sites=(1,))
 def roll_back_upgrade_as_offered(world, sites):
-    """For stories: a plain `upgrade rollback` must count these sites, and the options that it offers must spare them."""
+    """For stories: a plain `upgrade rollback` must count these sites, and the options that it offers must
+    spare them.
+    """
     words = ("upgrade", "rollback", "--yes", "--wait", "none")
     early = forecasts.read(world.tiercast(*words, "--dry-run", "-o", "json", must=True).output)["early"]
     if early is None or early["sites"] != sites:

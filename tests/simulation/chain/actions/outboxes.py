@@ -120,9 +120,7 @@ def _stranded(world, server):
     machine = world.servers[server]
     is_running = machine.agent is not None and machine.agent.is_alive
     return [
-        one
-        for one in world.records.entries
-        if is_running and one.machine.name == server and one.machine is not machine
+        one for one in world.records.entries if is_running and one.machine.name == server and one.machine is not machine
     ]
 
 
@@ -164,9 +162,7 @@ def _members(world):
 
 def _lost(world):
     book_receipts(world, 1, "")
-    return outboxes.missing(
-        world.records, _members(world), KERNEL.wall, _outbox(world.document["keys"]["outbox"][0])
-    )
+    return outboxes.missing(world.records, _members(world), KERNEL.wall, _outbox(world.document["keys"]["outbox"][0]))
 
 
 def _outdated(world):

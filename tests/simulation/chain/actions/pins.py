@@ -15,9 +15,7 @@ def _running_version(world, site):
 
 def _pin(world, site, what, options):
     version = _running_version(world, site) if what == "running" else 0
-    return world.apply(
-        lambda wanted: wanted["sites"][site]["variables"].update(version=str(version)), options
-    )
+    return world.apply(lambda wanted: wanted["sites"][site]["variables"].update(version=str(version)), options)
 
 
 @registry.action(
@@ -40,9 +38,7 @@ def pin(world, what, site, options):
     release=(0, 1),
 )
 def unpin(world, site, options, release):
-    changes.apply(
-        world, lambda wanted: wanted["sites"][site]["variables"].pop("version", None), options, release
-    )
+    changes.apply(world, lambda wanted: wanted["sites"][site]["variables"].pop("version", None), options, release)
 
 
 @registry.action(weight=0, what=("running",), site=registry.site, options=("",), status=(0,))

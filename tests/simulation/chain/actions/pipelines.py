@@ -34,9 +34,7 @@ def run_pipeline(world, what, options):
     is_calm = all(hotfixes.is_calm(world, site, program) for site in world.document["sites"])
     if what == "signs":
         scope = "--app signs" if teams.declared(world.document) else ""
-        world.apply(
-            lambda edited: edited["variables"].update(sign_version=str(number)), f"{scope} {options} {WAIT}"
-        )
+        world.apply(lambda edited: edited["variables"].update(sign_version=str(number)), f"{scope} {options} {WAIT}")
     elif what == "shop":
         changes.release(world, f"{options} {WAIT}")
     else:

@@ -39,7 +39,5 @@ def _revoked_grants(world, site):
         is_relay = f"ic-{server}" in world.document["roles"]
         stored = records.decode(path.read_bytes(), 0.0)[0] if is_relay and path.exists() else None
         grants = () if stored is None else stored.head.grants or ()
-        problems += [
-            f"the relay on {server} still accepts {one.token}" for one in grants if one.token not in valid
-        ]
+        problems += [f"the relay on {server} still accepts {one.token}" for one in grants if one.token not in valid]
     return problems

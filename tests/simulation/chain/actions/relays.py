@@ -64,9 +64,7 @@ def expect_site_online(world, site):
 def _lacks_one_relay_only(world, site):
     relays = [name for name in world.document["roles"] if name.startswith(f"ic-{site}")]
     faults = [
-        one
-        for one in world.records.disturbed(KERNEL.now - MOVE_S)
-        if one.site not in world.branches.keys() - {site}
+        one for one in world.records.disturbed(KERNEL.now - MOVE_S) if one.site not in world.branches.keys() - {site}
     ]
     without_line = {world.notes.get("relay lines", {}).get(one) for one in faults}
     needs_operator = world.records.disturbed(0, only={"wipe", "image", "upgrade"})
@@ -86,9 +84,7 @@ def _expect_delivery(world, site):
                 )
 
 
-@registry.action(
-    weight=2, needs=lambda draw: draw.chain.keys and _has_two_relays(draw), site=_site_with_two_relays
-)
+@registry.action(weight=2, needs=lambda draw: draw.chain.keys and _has_two_relays(draw), site=_site_with_two_relays)
 def open_relay_ports(world, site):
     def edit(document):
         for name, role in document["roles"].items():

@@ -66,9 +66,7 @@ def execute(world, site, seconds, cut_s):
             _require(row["truncated"] or row["output"] == OUTPUT, f"the output is wrong: {row}")
     everywhere = [run for runs in started.values() for run in runs]
     world.wait_for(GONE_WITHIN_S, lambda: not any(run.is_alive for run in everywhere))
-    world.final_checks.append(
-        lambda: "a command has outlived its caller" * any(run.is_alive for run in everywhere)
-    )
+    world.final_checks.append(lambda: "a command has outlived its caller" * any(run.is_alive for run in everywhere))
 
 
 @registry.action(weight=1, site=registry.site, cut_s=(0, 12, 70))

@@ -1,4 +1,6 @@
-"""Data comes back: the operator adds a removed database again, or copies its files with a tool that cuts their times."""
+"""Data comes back: the operator adds a removed database again, or copies its files with a tool that cuts
+their times.
+"""
 
 import os
 
@@ -12,9 +14,7 @@ def _last_definition(world, server):
     site = document.site_of(world.document, server)
     if site is None or document.roles_like(world.document, "db", site):
         return None
-    earlier = (
-        request.document["roles"].get(f"db-{server}") for request in reversed(world.records.accepted())
-    )
+    earlier = (request.document["roles"].get(f"db-{server}") for request in reversed(world.records.accepted()))
     return next(filter(None, earlier), None)
 
 
@@ -31,17 +31,11 @@ def bring_database_back(world, server, options):
         return
     writer, _writes = world.records.acknowledged.get(world.servers[server].site, (None, ()))
     is_stopped = not world.databases.running(world.servers[server].site)
-    result = world.apply(
-        lambda wanted: document.place(wanted, f"db-{server}", server, dict(definition)), options
-    )
-    is_outdated = (
-        is_stopped and writer is not None and writer.role != f"db-{server}" and "group" in definition
-    )
+    result = world.apply(lambda wanted: document.place(wanted, f"db-{server}", server, dict(definition)), options)
+    is_outdated = is_stopped and writer is not None and writer.role != f"db-{server}" and "group" in definition
     is_silent = result.status == 0 and "D15" not in result.output + result.errors
     if is_outdated and is_silent and not world.records.disturbances:
-        raise BrokenPromiseError(
-            "P1", f"db-{server} returns without a warning, although {writer.role} wrote last"
-        )
+        raise BrokenPromiseError("P1", f"db-{server} returns without a warning, although {writer.role} wrote last")
 
 
 @registry.fault(weight=1, needs=registry.has_databases, site=registry.database_site)

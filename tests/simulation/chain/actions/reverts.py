@@ -7,9 +7,7 @@ from tests.simulation.linux.kernel import KERNEL
 START_S = 25.0
 
 
-@registry.fault(
-    weight=6, when=lambda world, **_: world.records.accepted()[-1].option("confirm"), site=registry.site
-)
+@registry.fault(weight=6, when=lambda world, **_: world.records.accepted()[-1].option("confirm"), site=registry.site)
 def cut_line_at_next_start(world, site):
     """The line fails at the moment when a program of the site starts with the newest change."""
     newest = world.number - 1

@@ -18,9 +18,7 @@ def rotate(world, site, program, options, kilobytes):
     name, number = document.password_name(world.document, program, site), world.number
     if name in world.secrets:
         words = ("secret", "put", name, "--yes", "--wait", "none", *options.split())
-        world.request(
-            "rotate", words, secrets={name: number}, given=f"password{'x' * 1000 * kilobytes} {number}"
-        )
+        world.request("rotate", words, secrets={name: number}, given=f"password{'x' * 1000 * kilobytes} {number}")
 
 
 @registry.at_founding

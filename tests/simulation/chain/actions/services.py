@@ -35,9 +35,7 @@ def expect_services(world, server, like, states, lists):
     _check_ready(world, services, KERNEL.now)
     actual = [one["state"] for one in sorted(services, key=lambda one: one["server"]) if one["like"] == like]
     if actual != states.split() or lists not in {0, len(printed)}:
-        raise BrokenPromiseError(
-            "story", f"list {len(printed)} on {server} shows {like} as {actual}: {services}"
-        )
+        raise BrokenPromiseError("story", f"list {len(printed)} on {server} shows {like} as {actual}: {services}")
 
 
 @registry.action(weight=0, server=registry.server)
@@ -81,6 +79,4 @@ def _check_ready(world, services, since):
             and (run.program != "db" or run.activated_at <= KERNEL.now)
             for run in world.records.runs
         ):
-            raise BrokenPromiseError(
-                "P4", f"`tiercast services` shows {service}, but that program does not serve"
-            )
+            raise BrokenPromiseError("P4", f"`tiercast services` shows {service}, but that program does not serve")

@@ -33,9 +33,7 @@ def add_standby(world, site, order, options):
 
 @registry.action(weight=1, **FOR_DATABASES, server=registry.database_server, options=registry.options)
 def remove_standby(world, server, options):
-    standbys = [
-        one.process.run.role for one in world.databases.running(world.servers[server].site) if one.follows
-    ]
+    standbys = [one.process.run.role for one in world.databases.running(world.servers[server].site) if one.follows]
     if f"db-{server}" in standbys and f"db-{server}" in world.document["roles"]:
         world.apply(lambda wanted: document.remove_role(wanted, f"db-{server}"), options)
 
@@ -58,9 +56,7 @@ def tune_database(world, options):
 @registry.action(weight=2, **FOR_DATABASES, seconds=(40, 3), options=registry.options)
 def change_lease(world, seconds, options):
     """The default lease follows `stop.timeout`."""
-    world.apply(
-        lambda wanted: wanted["templates"]["db"]["params"]["stop"].update(timeout=f"{seconds}s"), options
-    )
+    world.apply(lambda wanted: wanted["templates"]["db"]["params"]["stop"].update(timeout=f"{seconds}s"), options)
 
 
 @registry.fault(

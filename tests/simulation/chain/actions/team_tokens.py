@@ -41,9 +41,7 @@ def overreach(world, what):
         world.write(edited, "overreach.json")
         result = world.tiercast(*OVERREACH[what], token=world.team_token, given="a password")
         if result.status == 0:
-            raise BrokenPromiseError(
-                "P15", f"the team's token was accepted for `{' '.join(OVERREACH[what])}`"
-            )
+            raise BrokenPromiseError("P15", f"the team's token was accepted for `{' '.join(OVERREACH[what])}`")
 
 
 @registry.action(weight=1, needs=lambda draw: draw.chain.grants, parameter=tuple(BEYOND_GRANT))
@@ -71,9 +69,7 @@ def check_revisions(world):
     for revision in _revisions_of_team(world):
         old, new = (_without_signs(world, number) for number in (revision["parent"], revision["version"][1]))
         if old and new and old != new:
-            raise BrokenPromiseError(
-                "P15", f"the team's revision {revision['version'][1]} changes more than the signs"
-            )
+            raise BrokenPromiseError("P15", f"the team's revision {revision['version'][1]} changes more than the signs")
     return []
 
 

@@ -69,16 +69,9 @@ def _behind(world):
     rows = {row["server"]: row for row in status["servers"]}
     wanted, problems = status["version"] or versions.SOURCE, []
     for name, server in world.servers.items():
-        if (
-            name in rows
-            and hasattr(server.machine, "versions")
-            and server.agent is not None
-            and server.agent.is_alive
-        ):
+        if name in rows and hasattr(server.machine, "versions") and server.agent is not None and server.agent.is_alive:
             runs = (server.machine.versions.state.current, rows[name]["version"], rows[name]["state"])
-            problems += (
-                [f"{name} has {runs} instead of {wanted}"] if runs != (wanted, wanted, "current") else []
-            )
+            problems += [f"{name} has {runs} instead of {wanted}"] if runs != (wanted, wanted, "current") else []
     return problems
 
 
@@ -107,17 +100,13 @@ def refresh_workers(world, options):
 @registry.action(weight=4, part=registry.UNDO, when=lambda world: "releases of Tiercast" in world.notes)
 def roll_back_upgrade(world):
     if (status := _status(world)) is not None and (status["revision"] or status["previous"]):
-        world.request(
-            "abort" if status["revision"] else "apply", ("upgrade", "rollback", "--yes", "--wait", "none")
-        )
+        world.request("abort" if status["revision"] else "apply", ("upgrade", "rollback", "--yes", "--wait", "none"))
 
 
 @registry.action(weight=0, site=registry.site)
 def use_new_key(world, site):
     """For stories: the document gets a key that only upgraded servers can read."""
-    world.apply(
-        lambda document: document["sites"][site].setdefault("labels", {}).update({versions.NEW_KEY: "1"}), ""
-    )
+    world.apply(lambda document: document["sites"][site].setdefault("labels", {}).update({versions.NEW_KEY: "1"}), "")
 
 
 @registry.action(weight=0, server=registry.any_server, build=(0, 1))
@@ -131,8 +120,6 @@ def expect_release(world, server, build):
 @registry.action(weight=0, site=registry.site, count=(0, 1, 2))
 def expect_old_workers(world, site, count):
     """For stories: this many worker processes of a site run another version than their server agent."""
-    workers = [
-        name for row in _status(world)["servers"] if row["site"] == site for name in row["old_workers"]
-    ]
+    workers = [name for row in _status(world)["servers"] if row["site"] == site for name in row["old_workers"]]
     if len(workers) != count:
         raise records.BrokenPromiseError("story", f"{site} has the outdated worker processes {workers}")

@@ -32,9 +32,7 @@ def rollback_with(world, options):
     changes.check_possible(changes.roll_back(world, words))
 
 
-@registry.fault(
-    weight=1, needs=lambda draw: any(branch.relays > 1 for branch in draw.branches), site=registry.site
-)
+@registry.fault(weight=1, needs=lambda draw: any(branch.relays > 1 for branch in draw.branches), site=registry.site)
 def divide_between_relays(world, site):
     """A firewall rule keeps the second server of a site from the first relay, so that it uses its own."""
     if f"ic-{site}b" in world.document["roles"]:

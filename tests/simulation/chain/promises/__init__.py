@@ -47,9 +47,7 @@ class Checker:
         try:
             check(run)
         except BrokenPromiseError:
-            if not any(
-                one.status is None and "--replace" in one.words for one in self._records.requests[-1:]
-            ):
+            if not any(one.status is None and "--replace" in one.words for one in self._records.requests[-1:]):
                 raise
             self._undecided.append((check, run))
 

@@ -31,6 +31,4 @@ def may_have_moved(records, run):
     """Return whether the database that a program uses has had another active instance since the program started."""
     instances = [one for one in records.runs if (one.site, one.program) == (run.site, "db") and one.is_active]
     recent = [one for one in instances if one.ended_at > run.started_at - FOLLOW_S]
-    return any(one.server != run.database for one in recent) or not any(
-        one.serves(run.stopped_at) for one in instances
-    )
+    return any(one.server != run.database for one in recent) or not any(one.serves(run.stopped_at) for one in instances)

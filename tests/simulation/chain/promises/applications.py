@@ -43,9 +43,7 @@ def _may_change_port(records, request):
     if len(set(ports)) == 1 or team_named(request.words) == teams.SIGNS:
         return False
     first_change = next(at for at, port in enumerate(ports) if port != ports[0])
-    return (
-        ports[-1] != ports[-2] or any(map(_may_undo, requests[first_change:-1])) or changes.can_undo(request)
-    )
+    return ports[-1] != ports[-2] or any(map(_may_undo, requests[first_change:-1])) or changes.can_undo(request)
 
 
 def _may_restore_placement(records, request):
@@ -85,7 +83,9 @@ def ignores_shared_part(request):
 
 
 def use_active_timing(request, active):
-    """Give a request the sites' windows and the `rollout` section of the `active` source, instead of those of its file."""
+    """Give a request the sites' windows and the `rollout` section of the `active` source, instead of those
+    of its file.
+    """
     if not active:
         return
     request.document = wanted = copy.deepcopy(request.document)
@@ -124,7 +124,9 @@ def note_result(records, request):
 
 
 def _drop_replace(request):
-    """A change of one section has left a staged joint release running. If it could not wait, it has passed that release."""
+    """A change of one section has left a staged joint release running. If it could not wait, it has passed that
+    release.
+    """
     is_urgent = "passes it as an urgent change" in request.output
     dropped = {"--replace", "--now", "--urgent"} if is_urgent else {"--replace"}
     request.words = [word for word in request.words if word not in dropped] + ["--urgent"] * is_urgent
@@ -136,7 +138,9 @@ def _withdraws_joint_release(request):
 
 
 def _repeats_document_with_now(request):
-    """Return whether a request has applied the active document with `--now`, which ends the waits of all applications."""
+    """Return whether a request has applied the active document with `--now`, which ends the waits of all
+    applications.
+    """
     is_whole = request.words[0] == "apply" and request.option("now") and not team_named(request.words)
     return is_whole and changes.is_unchanged(request)
 
@@ -175,9 +179,7 @@ def _are_separate(records):
     requests = records.accepted()
     undeclared = [at for at, one in enumerate(requests) if not teams.declared(one.document)]
     since = requests[undeclared[-1] + 1 :] if undeclared else requests
-    return bool(since) and (
-        not undeclared or not any(_may_undo(one) for one in since if not team_named(one.words))
-    )
+    return bool(since) and (not undeclared or not any(_may_undo(one) for one in since if not team_named(one.words)))
 
 
 def _may_undo(request):
@@ -270,9 +272,7 @@ def _forecast(request, program):
     """Return a request's forecast, with the revision and the policy of the release that has a program."""
     parts = [one for one in (request.forecast or {}).get("parts", ()) if _may_cover(request, one, program)]
     own = next((one for one in parts if one["policy"]), None)
-    return (
-        request.forecast | {"revision": own["revision"], "policy": own["policy"]} if own else request.forecast
-    )
+    return request.forecast | {"revision": own["revision"], "policy": own["policy"]} if own else request.forecast
 
 
 def _is_listed(request, program):
@@ -323,9 +323,7 @@ def _is_due(records, run, walls):
 
 def check_delays(records, now, wall):
     for run, wanted in delayed(records, now, wall, PROMPT_S):
-        raise BrokenPromiseError(
-            "P14", f"{run} still lacks release {wanted}, which nothing of its own holds back"
-        )
+        raise BrokenPromiseError("P14", f"{run} still lacks release {wanted}, which nothing of its own holds back")
 
 
 def _check_accepted(records, request):
@@ -336,8 +334,6 @@ def _check_accepted(records, request):
         records.excuse("P14: concern the whole system")
         return
     own = _restricted(records, next(iter(request.parts)))
-    has_windows = any(
-        windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"]
-    )
+    has_windows = any(windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"])
     if request.kind == "apply" and _is_unhindered(own) and not has_windows:
         raise BrokenPromiseError("P14", f"the other application's rollout blocks a change: {request.output}")

@@ -16,7 +16,8 @@ def check_rate(site, direction, samples, bytes_per_s):
         if after - before > bytes_per_s * (ended - began + BURST_S) + UNDELAYED_BYTES:
             raise BrokenPromiseError(
                 "P13",
-                f"{after - before} bytes went {direction} {site} in {ended - began:.0f} s at a limit of {bytes_per_s} bytes a second",
+                f"{after - before} bytes went {direction} {site} in {ended - began:.0f} s at a limit "
+                f"of {bytes_per_s} bytes a second",
             )
 
 

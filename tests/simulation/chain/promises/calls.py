@@ -34,9 +34,7 @@ def check(records, rows, rollout, now):
     """`rows` are the servers as `tiercast servers` shows them, and `rollout` is the output of `tiercast rollout`."""
     waiting = {row["server"] for row in rows if row["sync"] == "held" and "window" in row["reason"]}
     for ahead, behind in split(records, now):
-        subject = (
-            f"{ahead.role} has switched to port {ahead.port}, but {behind.role} keeps port {behind.port}"
-        )
+        subject = f"{ahead.role} has switched to port {ahead.port}, but {behind.role} keeps port {behind.port}"
         if behind.server in waiting and _has_other_window(records, behind, ahead):
             if _has_had_time_to_follow(records, behind, ahead, now):
                 raise BrokenPromiseError("P14", f"{subject} until its window")
@@ -65,7 +63,9 @@ def _has_had_time_to_follow(records, behind, ahead, now):
 
 
 def _has_other_window(records, behind, ahead):
-    """Return whether one of the windows that a program may be waiting for was closed when the other program switched."""
+    """Return whether one of the windows that a program may be waiting for was closed when the other program
+    switched.
+    """
     own = applications.view(records, behind.program)
     periods = filter(None, (windows.window_of(one, behind.site) for one in own.accepted()))
     return not all(windows.is_open_at(records, behind.site, period, ahead.started_wall) for period in periods)

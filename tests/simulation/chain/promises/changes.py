@@ -12,11 +12,7 @@ CRASH_LOOP_RUN_S = 61.0  # a minute, as the supervisor measures it
 def changed(run):
     """Return the settings in which a run differs from the one before, each with its old and its new value."""
     before = run.previous.settings
-    return [
-        (name, before[name], value)
-        for name, value in run.settings.items()
-        if before.get(name, value) != value
-    ]
+    return [(name, before[name], value) for name, value in run.settings.items() if before.get(name, value) != value]
 
 
 def value_in(request, role, setting):
@@ -32,9 +28,7 @@ def since(records, role, setting, old):
 
 def from_running(records, run):
     """Return the requests from the one that has given a run its newest setting."""
-    return [
-        one for one in records.accepted() if one.number >= max(run.settings.values())
-    ] or records.accepted()
+    return [one for one in records.accepted() if one.number >= max(run.settings.values())] or records.accepted()
 
 
 def allows_closing_site(records, stopped, run):
@@ -62,10 +56,7 @@ def asking_after_loss(records, role, setting, old, new):
     line = re.compile(rf'restart +{role} on (?:(?!\\n).)*\.{setting.upper()} \S+ -> \\?"{new}\\?"')
     listing = [one for one in requests if line.search(one.output)]
     restores = (one.number for one in records.accepted() if one.kind == "restore")
-    first = (
-        next((one for one in listing if requests[0].number < number < one.number), None)
-        for number in restores
-    )
+    first = (next((one for one in listing if requests[0].number < number < one.number), None) for number in restores)
     return list(filter(None, first))
 
 

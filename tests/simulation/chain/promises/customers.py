@@ -46,14 +46,13 @@ def locked_out(records, now):
 
 
 def was_locked_out(records, stopped):
-    """Return whether the database already rejected a shop when the shop was stopped, while another server of its site was
-    offline or had failed. `keep` does not protect such a shop.
+    """Return whether the database already rejected a shop when the shop was stopped, while another server of its site
+    was offline or had failed. `keep` does not protect such a shop.
     """
     now, password = stopped.stopped_at, stopped.settings.get("password")
     instances = (run for run in records.runs if (run.program, run.server) == ("db", stopped.database))
     is_rejected = any(
-        run.activated_at <= now < run.stopped_at and run.settings.get("password") != password
-        for run in instances
+        run.activated_at <= now < run.stopped_at and run.settings.get("password") != password for run in instances
     )
     if not (is_rejected and _lacks_healthy_partner(records, stopped)):
         return False
@@ -78,9 +77,7 @@ def _lacks_healthy_partner(records, stopped):
 
 def is_switching(records, now):
     """Return whether `check` is waiting for a site to agree on a password."""
-    return any(
-        not records.disturbed(now, site=shop.site, ignoring=HARMLESS) for shop, _ in locked_out(records, now)
-    )
+    return any(not records.disturbed(now, site=shop.site, ignoring=HARMLESS) for shop, _ in locked_out(records, now))
 
 
 def _last_restart(records, site, now):
@@ -91,9 +88,7 @@ def _last_restart(records, site, now):
         if run.site == site and run.program in {"shop", "db"} and not changes.has_failed(records, run)
     ]
     moments = [
-        at
-        for run in runs
-        for at in (run.started_at, run.ready_at, run.activated_at, run.stopped_at, run.ended_at)
+        at for run in runs for at in (run.started_at, run.ready_at, run.activated_at, run.stopped_at, run.ended_at)
     ]
     return max((at for at in moments if at <= now), default=math.inf)
 
@@ -169,8 +164,7 @@ def _promises_keep(records, stopped):
         return False
     listing = [one.forecast for one in since if one.forecast and stopped.role in _listed(one.forecast)]
     return listing and all(
-        any(one["name"] == "keep" and one["value"] != "0" for one in forecast["policy"])
-        for forecast in listing
+        any(one["name"] == "keep" and one["value"] != "0" for one in forecast["policy"]) for forecast in listing
     )
 
 
@@ -192,7 +186,6 @@ def _is_exempt(records, stopped):
         return records.excuse("P6: waits at most 60 seconds", stopped)
     active = [run for run in records.runs if run.site == stopped.site and run.is_active]
     has_moved = stopped.database is not None and any(
-        run.server != stopped.database and stopped.started_at < run.activated_at < now + SWITCH_S
-        for run in active
+        run.server != stopped.database and stopped.started_at < run.activated_at < now + SWITCH_S for run in active
     )
     return has_moved and records.excuse("P10: follow a database to another server", stopped)

@@ -38,11 +38,7 @@ def _is_documented(records, run, writer, lost):
     if records.disturbed(lost[0], site=run.site, only={"image"}):
         return records.excuse("P1: an old image that has a current marker")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
-    if (
-        was_alone
-        and writer.server == run.server
-        and records.disturbed(lost[0], server=run.server, only={"wipe"})
-    ):
+    if was_alone and writer.server == run.server and records.disturbed(lost[0], server=run.server, only={"wipe"}):
         return records.excuse("P1: a program without a standby has only one copy")
     failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
     if not failures or writer.role == run.role or _was_planned(records, writer, failures):
@@ -74,9 +70,7 @@ def _has_lost_its_voters(records, writer, since):
     places = {
         (one.site, one.server)
         for one in away
-        if one.began_at <= writer.stopped_at
-        and one.site in {writer.site, "hq"}
-        and one.server != writer.server
+        if one.began_at <= writer.stopped_at and one.site in {writer.site, "hq"} and one.server != writer.server
     }
     return since <= writer.stopped_at < writer.ended_at and len(places) > 1
 
@@ -87,8 +81,7 @@ def _was_planned(records, writer, failures):
     if not any(one.began_at <= writer.stopped_at < writer.ended_at for one in handovers):
         return False
     return all(
-        one.kind == "replication" or (one.kind == "cut" and one.began_at > writer.stopped_at - 10)
-        for one in failures
+        one.kind == "replication" or (one.kind == "cut" and one.began_at > writer.stopped_at - 10) for one in failures
     )
 
 

@@ -11,13 +11,9 @@ KEEP_S = 60.0
 
 def check(records, now):
     for request, run in unconfirmed(records, now):
-        own = [
-            one for one in records.runs if one.disk == run.disk and request.number in one.settings.values()
-        ]
+        own = [one for one in records.runs if one.disk == run.disk and request.number in one.settings.values()]
         age_s, timeout = now - own[0].started_at, request.option("confirm")
-        is_disturbed = records.disturbed(
-            now - LATE_S, server=run.server, ignoring={"cut", "maintenance", "clock"}
-        )
+        is_disturbed = records.disturbed(now - LATE_S, server=run.server, ignoring={"cut", "maintenance", "clock"})
         late_s = age_s - int(timeout.removesuffix("s")) - LATE_S
         if late_s > 0:
             if late_s <= KEEP_S and _awaits_failed_replica(records, request, run):
@@ -25,9 +21,7 @@ def check(records, now):
                 continue
             if is_disturbed and records.excuse("P6: stopped or paused at the deadline"):
                 continue
-            if _awaits_handover(records, request, run, now) and records.excuse(
-                "P6: returns after a handover"
-            ):
+            if _awaits_handover(records, request, run, now) and records.excuse("P6: returns after a handover"):
                 continue
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
@@ -50,9 +44,7 @@ def _awaits_handover(records, request, run, now):
     instances = [one for one in records.runs if (one.site, one.program) == (run.site, "db")]
     added = [one for one in instances if one.role not in before.programs]
     has_data = any(one.is_active and one.ended_at > now - LATE_S for one in added)
-    is_undecided = records.disturbed(
-        now - LATE_S, site=run.site, only={"power", "cut", "pause", "agent", "disk"}
-    )
+    is_undecided = records.disturbed(now - LATE_S, site=run.site, only={"power", "cut", "pause", "agent", "disk"})
     return any(one.server == run.server for one in instances) and added and (has_data or is_undecided)
 
 

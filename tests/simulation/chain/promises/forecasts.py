@@ -71,9 +71,7 @@ def read(output):
 def check_stops(records):
     """Require a forecast for each stop so far, and return the entries of all forecasts."""
     entries, unseen = _entries(records), collections.Counter()
-    for run in sorted(
-        (run for run in records.runs if run.stopped_at < math.inf), key=lambda run: run.stopped_at
-    ):
+    for run in sorted((run for run in records.runs if run.stopped_at < math.inf), key=lambda run: run.stopped_at):
         _check_announced(records, entries, unseen, run)
     return entries
 
@@ -126,11 +124,7 @@ def last_addition(records, role, server):
     """Return the time of the last command that has added a role to a server, or 0. A forecast omits a new server."""
     added = re.compile(rf"server {server} added|servers added: .*\b{server}\b")
     return max(
-        (
-            one.at
-            for one in records.accepted()
-            if _lists(one, role, server, "start") or added.search(one.output)
-        ),
+        (one.at for one in records.accepted() if _lists(one, role, server, "start") or added.search(one.output)),
         default=0.0,
     )
 
@@ -150,7 +144,7 @@ def _programs(request):
     return [program for server in servers for program in server["programs"]]
 
 
-# --- every restart was forecast -----------------------------------------------------------------------------------------
+# --- every restart was forecast ---------------------------------------------------------------------------------------
 
 
 def _check_announced(records, entries, unseen, run):
@@ -175,13 +169,9 @@ def _check_announced(records, entries, unseen, run):
     elif not valid and refreshes.explains(records, run):
         records.excuse("P8: a server that is upgraded later")
     elif valid:
-        raise BrokenPromiseError(
-            "P8", f"{run} was stopped before {valid[-1].group['local_time']}: {valid[-1]}"
-        )
+        raise BrokenPromiseError("P8", f"{run} was stopped before {valid[-1].group['local_time']}: {valid[-1]}")
     else:
-        raise BrokenPromiseError(
-            "P8", f"{run} was stopped at {run.stopped_at:.2f}, which no forecast has announced"
-        )
+        raise BrokenPromiseError("P8", f"{run} was stopped at {run.stopped_at:.2f}, which no forecast has announced")
 
 
 def _has_fallen_back_since_reload(records, run):
@@ -189,8 +179,7 @@ def _has_fallen_back_since_reload(records, run):
     return _has_fallen_back(records, run) and any(
         _lists(one, run.role, run.server, "reload")
         and (
-            one.at < run.started_at + REPORT_S
-            or records.disturbed(run.started_at, site=run.site, only={"line", "cut"})
+            one.at < run.started_at + REPORT_S or records.disturbed(run.started_at, site=run.site, only={"line", "cut"})
         )
         for one in records.before(run.stopped_at).accepted()
         if one.at > run.previous.started_at - ARRIVAL_S
@@ -248,18 +237,16 @@ def _is_ahead_of_coordinator(records, run):
 def _is_reverted(records, entry, run):
     """Return whether a stop can be the revert that all forecasts have announced since that of the entry."""
     later = [
-        one
-        for one in records.accepted()
-        if one.forecast and entry.request.at <= one.at < run.stopped_at - ARRIVAL_S
+        one for one in records.accepted() if one.forecast and entry.request.at <= one.at < run.stopped_at - ARRIVAL_S
     ]
-    is_announced = (
-        all(map(_announces_revert, later)) or _is_cut_off(records, entry, run) or records.broken_versions
-    )
+    is_announced = all(map(_announces_revert, later)) or _is_cut_off(records, entry, run) or records.broken_versions
     return not entry.is_reverted and _may_revert(records, entry.request) and bool(is_announced)
 
 
 def _is_reverted_start(records, run):
-    """Return whether a change with an announced revert has started the program, and no later forecast has dropped the revert."""
+    """Return whether a change with an announced revert has started the program, and no later forecast has dropped the
+    revert.
+    """
     requests = [one for one in records.accepted() if one.forecast and one.at <= run.stopped_at]
     return any(
         _is_reverted(records, Entry(request, {}, run.role, run.server, run.site, False, math.inf), run)
@@ -297,14 +284,11 @@ def _is_due(records, entry, run):
     servers = {one.server for one in whole.runs if one.site == run.site} if is_bound else {run.server}
     if any(server in servers and run.started_at - CAUSE_S <= at <= now for server, at in records.overrides):
         return records.excuse("P8: `server open-window`", run)
-    if any(
-        one.site in {"", run.site} and one.began_at <= since <= one.ended_at <= now for one in records.freezes
-    ):
+    if any(one.site in {"", run.site} and one.began_at <= since <= one.ended_at <= now for one in records.freezes):
         return records.excuse("P8: `thaw`", run)
     clocks = [one for one in records.disturbed(since, only={"clock"}) if one.site in {run.site, "hq"}]
     has_wrong_clock = any(
-        one.began_at <= now < one.ended_at + CAUSE_S or (one.site == "hq" and one.began_at <= since)
-        for one in clocks
+        one.began_at <= now < one.ended_at + CAUSE_S or (one.site == "hq" and one.began_at <= since) for one in clocks
     )
     return has_wrong_clock and records.excuse("P8: a wrong clock", run)
 
@@ -312,9 +296,7 @@ def _is_due(records, entry, run):
 def _follows_fault(records, run):
     """Return whether a failure, or a command that stops programs directly, explains a stop."""
     since = run.stopped_at - CAUSE_S
-    if changes.has_failed(records, run) or records.disturbed(
-        run.started_at - CAUSE_S, server=run.server, only=LOSSES
-    ):
+    if changes.has_failed(records, run) or records.disturbed(run.started_at - CAUSE_S, server=run.server, only=LOSSES):
         return True
     if run.program == "db" or (run.database is not None and addresses.may_have_moved(records, run)):
         faults = records.disturbed(since, site=run.site, ignoring={"maintenance", "clock"})
@@ -329,11 +311,7 @@ def _unseen(records):
         one
         for one in records.accepted()
         if one.forecast is None
-        and (
-            one.kind == "restore"
-            or "overwrite" in one.words
-            or (has_forecast(one.words) and not one.is_certain)
-        )
+        and (one.kind == "restore" or "overwrite" in one.words or (has_forecast(one.words) and not one.is_certain))
     ]
 
 
@@ -351,7 +329,7 @@ def _follows_unseen_change(records, entries, used, run):
     return False
 
 
-# --- every forecast restart happens -------------------------------------------------------------------------------------
+# --- every forecast restart happens -----------------------------------------------------------------------------------
 
 
 def _check_happened(records, entries, entry, now):
@@ -382,14 +360,10 @@ def _has_fallen_back(records, run):
 
 def _is_handed_on(records, entries, entry):
     """Return whether the next forecast lists the program again, or belongs to a change that withdraws the restart."""
-    following = next(
-        (one for one in records.accepted() if one.at == entry.replaced_at and one.forecast), None
-    )
+    following = next((one for one in records.accepted() if one.at == entry.replaced_at and one.forecast), None)
     if following is None:
         return False
-    if any(
-        one.request is following and (one.role, one.server) == (entry.role, entry.server) for one in entries
-    ):
+    if any(one.request is following and (one.role, one.server) == (entry.role, entry.server) for one in entries):
         return True
     is_undo = following.kind in {"rollback", "abort"} or following.option("replace")
     return is_undo or following.programs.get(entry.role) != entry.request.programs.get(entry.role)
@@ -401,7 +375,5 @@ def _must_be_prompt(records, entry):
     is_now = entry.group["when"] == "now" and not (
         entry.group["offline"] or entry.group["window"] or entry.group["step"]
     )
-    is_calm = not (
-        records.disturbed(entry.request.at - CAUSE_S) or records.has_failing_programs() or records.freezes
-    )
+    is_calm = not (records.disturbed(entry.request.at - CAUSE_S) or records.has_failing_programs() or records.freezes)
     return is_now and is_calm and not delays and not records.steerings

@@ -23,9 +23,7 @@ def check_start(records, run):
             question = (earlier, run.role, setting, old, new)
             asking = changes.asking(*question)
             if asking and not changes.undoing(*question) and _holds(earlier, freeze, asking[0], run, moment):
-                raise BrokenPromiseError(
-                    "P11", f"{run.role} was restarted for {setting} {new} during a freeze"
-                )
+                raise BrokenPromiseError("P11", f"{run.role} was restarted for {setting} {new} during a freeze")
 
 
 def _holds(records, freeze, request, run, moment):

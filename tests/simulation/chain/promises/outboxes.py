@@ -75,12 +75,8 @@ def begin_booking(records, entry, consumer, now):
     own = [one for one in records.entries if one.machine is entry.machine]
     earlier, later = own[: own.index(entry)], own[own.index(entry) + 1 :]
     if any(booking.ended_at > now and booking.consumer.is_alive for one in own for booking in one.bookings):
-        raise BrokenPromiseError(
-            "P9", f"two consumers process entries of {entry.machine.name} simultaneously"
-        )
-    overtaking = next(
-        (one for one in later if any(booking.restores == era for booking in one.bookings)), None
-    )
+        raise BrokenPromiseError("P9", f"two consumers process entries of {entry.machine.name} simultaneously")
+    overtaking = next((one for one in later if any(booking.restores == era for booking in one.bookings)), None)
     if overtaking and not (
         era and overtaking.outbox != entry.outbox and records.excuse("P9: returns to an earlier prefix")
     ):

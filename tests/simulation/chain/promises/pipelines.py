@@ -7,14 +7,8 @@ from tests.simulation.chain.records import BrokenPromiseError
 def check_exit(records, request, program, now, *, is_calm):
     """Check a release whose command has just exited. `is_calm` says that nothing else could delay the release."""
     runs = [run for run in records.runs if run.program == program and run.role in request.programs]
-    failed = [
-        run for run in runs if run.settings["version"] == request.number and changes.has_failed(records, run)
-    ]
-    is_calm = (
-        is_calm
-        and not records.disturbed(request.at)
-        and not any(one.how == "pause" for one in records.steerings)
-    )
+    failed = [run for run in runs if run.settings["version"] == request.number and changes.has_failed(records, run)]
+    is_calm = is_calm and not records.disturbed(request.at) and not any(one.how == "pause" for one in records.steerings)
     if not is_calm:
         return
     if request.status and not failed:

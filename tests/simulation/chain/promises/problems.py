@@ -19,9 +19,7 @@ _SHOP_FAULTS = frozenset({"hang", "slow crashes"})
 
 def check(records, status, rows, now):
     """`status` and `rows` are the results of `tiercast status` and `tiercast servers`."""
-    if records.disturbed(now - NOTICE_S, only={"pause"}) and records.excuse(
-        "P4: a process of Tiercast is paused"
-    ):
+    if records.disturbed(now - NOTICE_S, only={"pause"}) and records.excuse("P4: a process of Tiercast is paused"):
         return
     problems = [one for one in status["problems"] if one["severity"] != "info"]
     for site, server, role, what in (*_down(records, status, rows, now), *_failing_shops(records, rows, now)):
@@ -32,9 +30,7 @@ def check(records, status, rows, now):
             raise BrokenPromiseError("P4", f"{run.site} has no ready shop, but no problem lists {run.role}")
     for problem in problems:
         if reason := _disproof(records, problem, problems, now):
-            raise BrokenPromiseError(
-                "P4", f"the problem {problem['id']} ({problem['cause']}) is open, but {reason}"
-            )
+            raise BrokenPromiseError("P4", f"the problem {problem['id']} ({problem['cause']}) is open, but {reason}")
 
 
 def _covers(problem, site, server, role):
@@ -70,7 +66,9 @@ def _down(records, status, rows, now):
 
 
 def _has_just_reconnected(records, group, rows, run, now):
-    """Return whether a group is still shown as `unknown`, because the server of its last active instance has only just returned."""
+    """Return whether a group is still shown as `unknown`, because the server of its last active instance has only just
+    returned.
+    """
     is_online = any(row["server"] == run.server and row["presence"] == "online" for row in rows)
     faults = records.disturbed(now - RECONNECT_S - NOTICE_S)
     has_fault_ended = any(one.site in {run.site, "hq"} and one.ended_at <= now for one in faults)
@@ -157,9 +155,7 @@ def _disproof(records, problem, problems, now):
 
 
 def _is_remembered(records, problem, now):
-    ends = [
-        run.ended_at for run in records.runs if run.role == problem["role"] and run.ended_at < run.stopped_at
-    ]
+    ends = [run.ended_at for run in records.runs if run.role == problem["role"] and run.ended_at < run.stopped_at]
     is_recent = problem["code"] == "unstable" and len(ends) >= 3 and ends[-1] > now - UNSTABLE_S
     return is_recent and records.excuse("P4: slower crashes are forgotten after ten minutes")
 

@@ -16,9 +16,7 @@ def _later(records, release):
 
 
 def _release_of(records, version):
-    return next(
-        (one for one in records.accepted()[1:] if one.number == version and changes.is_plain(one)), None
-    )
+    return next((one for one in records.accepted()[1:] if one.number == version and changes.is_plain(one)), None)
 
 
 def _changed_sites(records, request):
@@ -55,8 +53,7 @@ def owed(records, now):
         and run.serves(now)
         and run.settings["version"] < release.number
         and all(
-            changes.value_in(one, run.role, "version") == release.number
-            for one in (release, *_later(records, release))
+            changes.value_in(one, run.role, "version") == release.number for one in (release, *_later(records, release))
         )
         and windows.window_of(release, run.site)
         and _is_in_force(records, release, run.site)
@@ -75,9 +72,7 @@ def check_identity(records, rollout, now):
     ids = [row["id"] for row in rows]
     first = records.release_ids.setdefault((records.program, release.number), next(iter(ids), ""))
     if ids != [first]:
-        raise BrokenPromiseError(
-            "P12", f"release {release.number} ({first}) still waits, but is listed as {ids}"
-        )
+        raise BrokenPromiseError("P12", f"release {release.number} ({first}) still waits, but is listed as {ids}")
 
 
 # --- pause and halt ---------------------------------------------------------------------------------------------------
@@ -92,11 +87,7 @@ def check_steering(records, steering):
 def check_start(records, run):
     """No further site starts a release that is paused, or that has failed at another site."""
     stopped = run.previous
-    if (
-        run.program != records.program
-        or stopped is None
-        or stopped.settings["version"] >= run.settings["version"]
-    ):
+    if run.program != records.program or stopped is None or stopped.settings["version"] >= run.settings["version"]:
         return
     moment = stopped.stopped_at if stopped.stopped_at <= stopped.ended_at else run.started_at
     records, version = records.before(moment), run.settings["version"]
@@ -136,16 +127,12 @@ def _first_failure(records, release):
 
 def _may_start(records, run, since, sites):
     version = run.settings["version"]
-    if any(
-        one is not run and one.site == run.site and version in one.settings.values() for one in records.runs
-    ):
+    if any(one is not run and one.site == run.site and version in one.settings.values() for one in records.runs):
         return records.excuse("P12: a site that has begun")
     if any(records.disturbed(run.started_at - REACH_S, site=site) for site in sites):
         return records.excuse("P12: learns of a pause or a failure only when it is connected")
     rotations = [one for one in records.accepted() if one.kind == "rotate" and one.at > since]
-    is_opened = any(
-        server.startswith(run.site) and at > run.previous.started_at for server, at in records.overrides
-    )
+    is_opened = any(server.startswith(run.site) and at > run.previous.started_at for server, at in records.overrides)
     return (rotations or is_opened) and records.excuse("P12: a command that starts the release there")
 
 
@@ -156,21 +143,12 @@ def check_revert(records, active_version, now):
     """A broken release with `--auto-revert` leaves the active document, however late its first site tries it."""
     release = _release_of(records, active_version)
     failed = release and release.option("auto-revert") and _first_failure(records, release)
-    if (
-        not failed
-        or failed.ended_at + HALT_S > now
-        or records.steerings
-        or records.requests[-1].at > failed.started_at
-    ):
+    if not failed or failed.ended_at + HALT_S > now or records.steerings or records.requests[-1].at > failed.started_at:
         return
     is_alone = not any(_changed_sites(records, one) for one in _later(records, release))
-    is_calm = not any(
-        records.disturbed(failed.started_at - REACH_S, site=site) for site in (failed.site, "hq")
-    )
+    is_calm = not any(records.disturbed(failed.started_at - REACH_S, site=site) for site in (failed.site, "hq"))
     if is_alone and is_calm and _is_in_force(records, release, failed.site):
-        raise BrokenPromiseError(
-            "P12", f"release {release.number} has failed at {failed.site}, but is not reverted"
-        )
+        raise BrokenPromiseError("P12", f"release {release.number} has failed at {failed.site}, but is not reverted")
 
 
 def check_blame(records, rollout):
@@ -183,9 +161,7 @@ def check_blame(records, rollout):
     jammed = {run.role for run in records.runs if run.is_jammed}
     is_untouched = all(one.programs.get(role) == first.programs.get(role) for one in later for role in jammed)
     if jammed and is_untouched and all(map(changes.is_plain, later)):
-        raise BrokenPromiseError(
-            "P12", f"a printer that no change concerns has ended the rollout: {rollout['reason']}"
-        )
+        raise BrokenPromiseError("P12", f"a printer that no change concerns has ended the rollout: {rollout['reason']}")
 
 
 def check_source(records, read_source):
@@ -214,9 +190,7 @@ def missing_fixes(records, now, calm_s=0.0):
             is_lost = records.disturbed(0, site=run.site, only={"ledger", "expel"})
             if faults or is_lost or not _lacks(run, fix, _later(records, fix)):
                 continue
-            tried = (
-                one for one in records.runs if one.role == run.role and fix.number in one.settings.values()
-            )
+            tried = (one for one in records.runs if one.role == run.role and fix.number in one.settings.values())
             if any(one.is_jammed for one in tried):
                 records.excuse("P3: falls back to its last good settings", run)
             else:
@@ -225,15 +199,12 @@ def missing_fixes(records, now, calm_s=0.0):
 
 def _is_urgent(request):
     is_watched = "--auto-revert" in request.words
-    return request.option("urgent") and not (
-        is_watched or any(map(request.option, ("window", "stages", "by")))
-    )
+    return request.option("urgent") and not (is_watched or any(map(request.option, ("window", "stages", "by"))))
 
 
 def _lacks(run, fix, later):
     return any(
-        value < fix.number
-        and all(changes.value_in(one, run.role, name) == fix.number for one in (fix, *later))
+        value < fix.number and all(changes.value_in(one, run.role, name) == fix.number for one in (fix, *later))
         for name, value in run.settings.items()
     )
 
@@ -250,9 +221,7 @@ def has_taken_effect(records, fix, site, now):
         for role, (settings, _) in fix.programs.items()
         if fix.number in settings.values() and document.places(fix.document)[role][0] == site
     }
-    serving = {
-        run.role for run in records.running() if run.serves(now) and fix.number in run.settings.values()
-    }
+    serving = {run.role for run in records.running() if run.serves(now) and fix.number in run.settings.values()}
     return wanted <= serving and _changed_sites(records, fix) == {site}
 
 

@@ -39,10 +39,7 @@ def _runs_before_addition(records, run):
 
 
 def _is_applied_between(records, stopped, run):
-    return any(
-        one.kind == "apply" and _end_of(stopped) <= one.at and _has_role(one, run)
-        for one in records.accepted()
-    )
+    return any(one.kind == "apply" and _end_of(stopped) <= one.at and _has_role(one, run) for one in records.accepted())
 
 
 def _was_left_out(records, stopped, run):

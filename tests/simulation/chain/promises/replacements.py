@@ -23,13 +23,9 @@ def check_start(records, run):
         return
     # A value that no program of the site has had is a change, and the window and the freezes apply to it.
     known = {
-        name: value
-        for name, value in run.settings.items()
-        if any(one.settings.get(name) == value for one in others)
+        name: value for name, value in run.settings.items() if any(one.settings.get(name) == value for one in others)
     }
-    restart = msgspec.structs.replace(
-        run, previous=msgspec.structs.replace(before, settings=before.settings | known)
-    )
+    restart = msgspec.structs.replace(run, previous=msgspec.structs.replace(before, settings=before.settings | known))
     windows.check_start(records, restart)
     freezes.check_start(records, restart)
     if all(map(changes.is_plain, records.accepted())) and not records.has_failing_programs():
@@ -38,11 +34,7 @@ def check_start(records, run):
 
 def _check_not_behind(run, others):
     now = run.started_at
-    peers = [
-        one for one in others if one.program == run.program and one.serves(now) and one.serves(now - KNOWN_S)
-    ]
+    peers = [one for one in others if one.program == run.program and one.serves(now) and one.serves(now - KNOWN_S)]
     for name, value in run.settings.items():
         if peers and all(one.settings.get(name, value) > value for one in peers):
-            raise BrokenPromiseError(
-                "P2", f"the new machine has started {run}, although its site runs {peers[0]}"
-            )
+            raise BrokenPromiseError("P2", f"the new machine has started {run}, although its site runs {peers[0]}")

@@ -22,9 +22,7 @@ def check_start(records, run):
         elif _awaits_later_change(records, run):
             records.excuse("P3: interrupted before it has become ready")
         else:
-            raise BrokenPromiseError(
-                "P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for"
-            )
+            raise BrokenPromiseError("P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for")
 
 
 def _awaits_later_change(records, run):
@@ -54,12 +52,8 @@ def check_stop(records, run):
         return
     since = run.stopped_at - CAUSE_S
     if run.program == "db" and _is_in_group(records, run):
-        faults = records.disturbed(
-            since, site=run.site, ignoring={"line", "maintenance", "replication", "clock"}
-        )
-        causes = [
-            one for one in faults if one.kind not in {"stop", "handover"} or one.server in {"", run.server}
-        ]
+        faults = records.disturbed(since, site=run.site, ignoring={"line", "maintenance", "replication", "clock"})
+        causes = [one for one in faults if one.kind not in {"stop", "handover"} or one.server in {"", run.server}]
     else:
         causes = records.disturbed(since, server=run.server, only={"handover", "stop", "crash"})
     if not causes and not refreshes.explains(records, run):

@@ -1,4 +1,6 @@
-"""P5, as the programs experience it: a server that has run a program can start it again, even while its site is offline."""
+"""P5, as the programs experience it: a server that has run a program can start it again, even while its site is
+offline.
+"""
 
 from tests.simulation.chain.promises import data
 from tests.simulation.chain.records import BrokenPromiseError
@@ -52,11 +54,7 @@ def check_failover(records, now):
             continue
         instances = [run for run in records.running() if (run.site, run.program) == (site, "db")]
         standbys = [run for run in instances if run.ready_at < down_at - data.SYNCED_S]
-        faults = [
-            one
-            for one in records.disturbed(down_at - DOWN_S, ignoring={"handover"})
-            if one.site in {site, "hq"}
-        ]
+        faults = [one for one in records.disturbed(down_at - DOWN_S, ignoring={"handover"}) if one.site in {site, "hq"}]
         if not standbys or any(run.is_active for run in instances) or len(faults) != 1:
             continue
         fault = faults[0]

@@ -1,4 +1,6 @@
-"""P2 and P12: a change with stages reaches the other servers only after a program of its first stage has become ready."""
+"""P2 and P12: a change with stages reaches the other servers only after a program of its first stage has
+become ready.
+"""
 
 import math
 
@@ -57,9 +59,7 @@ def check_overtaking(records, run):
     canaries = {
         (one.role, one.server)
         for one in records.runs
-        if one.program == records.program
-        and one.server in first
-        and _gets(release, one.role, one.server, version)
+        if one.program == records.program and one.server in first and _gets(release, one.role, one.server, version)
     }
     if canaries and not _is_approved_untested(records, requests, canaries):
         raise BrokenPromiseError(
@@ -74,15 +74,15 @@ def _gets(request, role, server, version):
 
 
 def _is_approved_untested(records, requests, canaries):
-    """Return whether later requests have taken a release from all its canaries, and the operator has then resumed it."""
+    """Return whether later requests have taken a release from all its canaries, and the operator has then
+    resumed it.
+    """
     release, *later = requests
     excluded_at = max(
         min((one.at for one in later if not _gets(one, *canary, release.number)), default=math.inf)
         for canary in canaries
     )
-    is_resumed = any(
-        one.how != "pause" and one.at > excluded_at and not one.status for one in records.steerings
-    )
+    is_resumed = any(one.how != "pause" and one.at > excluded_at and not one.status for one in records.steerings)
     return is_resumed and records.excuse("P12: the release continues untested")
 
 
@@ -117,7 +117,5 @@ def _affected_sites(before, request):
         for site, servers in request.document["structure"].items()
         for roles in servers.values()
         for role in roles
-        if role in before.programs
-        and role in request.programs
-        and request.number in request.programs[role][0].values()
+        if role in before.programs and role in request.programs and request.number in request.programs[role][0].values()
     }

@@ -10,13 +10,13 @@ STALE_S = 15.0  # each hop notices silence within about five seconds
 
 
 def _is_paused(records, now):
-    return records.disturbed(now - STALE_S, only={"pause"}) and records.excuse(
-        "P4: a process of Tiercast is paused"
-    )
+    return records.disturbed(now - STALE_S, only={"pause"}) and records.excuse("P4: a process of Tiercast is paused")
 
 
 def check_server(records, row, programs, now):
-    """`row` is a server as `tiercast servers` shows it, and `programs` are its programs in the revision that it names."""
+    """`row` is a server as `tiercast servers` shows it, and `programs` are its programs in the revision
+    that it names.
+    """
     if row["sync"] != "converged" or _is_paused(records, now):
         return
     server = row["server"]
@@ -29,9 +29,7 @@ def check_server(records, row, programs, now):
         if role.startswith("report"):
             continue
         runs = [run for run in records.runs if run.role == role and run.started_at <= now]
-        recent = [
-            run for run in runs if run.ready_at <= now and min(run.stopped_at, run.ended_at) >= now - STALE_S
-        ]
+        recent = [run for run in runs if run.ready_at <= now and min(run.stopped_at, run.ended_at) >= now - STALE_S]
         wanted = {name: value for name, value in settings.items() if name != "password"}
         if not any(wanted.items() <= run.settings.items() for run in recent):
             truth = f"{recent[-1]} serves" if recent else f"{role} does not serve"
@@ -41,8 +39,8 @@ def check_server(records, row, programs, now):
 
 
 def check_versions(records, sites, now):
-    """`sites` are those of the shop's application as `tiercast status --app` lists them, each with the text of its row's
-    first cell. Each reachable site must be listed under the releases that its shops run.
+    """`sites` are those of the shop's application as `tiercast status --app` lists them, each with the text of its
+    row's first cell. Each reachable site must be listed under the releases that its shops run.
     """
     if _is_paused(records, now):
         return
@@ -50,10 +48,7 @@ def check_versions(records, sites, now):
     for site in sorted({run.site for run in runs if run.serves(now)}):
         own, text = [run for run in runs if run.site == site], sites.get(site, "")
         changed_at = max(
-            at
-            for run in own
-            for at in (run.started_at, run.ready_at, run.stopped_at, run.ended_at)
-            if at <= now
+            at for run in own for at in (run.started_at, run.ready_at, run.stopped_at, run.ended_at) if at <= now
         )
         is_settled = changed_at < now - STALE_S and not records.disturbed(now - STALE_S, site=site)
         if not is_settled or records.disturbed(now - STALE_S, site="hq") or "last reported" in text:
@@ -69,16 +64,11 @@ def check_versions(records, sites, now):
         serving = {run.settings["version"] for run in own if run.program == "shop" and run.serves(now)}
         # A role without a process, such as a job or a shop that has crashed, is listed with its next run's release.
         placed = {
-            role
-            for one in records.accepted()
-            for role in one.programs
-            if re.match(f"(shop|report)-{site}[a-e]", role)
+            role for one in records.accepted() for role in one.programs if re.match(f"(shop|report)-{site}[a-e]", role)
         }
         is_complete = placed <= {run.role for run in own if run.program == "shop" and run.serves(now)}
         if not serving <= listed or (is_complete and listed != serving):
-            raise BrokenPromiseError(
-                "P4", f"{site} is listed under {text!r}, but its shops run {sorted(serving)}"
-            )
+            raise BrokenPromiseError("P4", f"{site} is listed under {text!r}, but its shops run {sorted(serving)}")
 
 
 def _may_run_lost_revision(records, runs):

@@ -42,7 +42,8 @@ def check_start(records, run):
         ):
             raise BrokenPromiseError(
                 "P2",
-                f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, outside its window",
+                f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, "
+                "outside its window",
             )
     if is_interrupted:
         return
@@ -90,7 +91,9 @@ def password_users_on_same_server(records, stopped):
 
 
 def follows_password(records, run):
-    """Return whether a program's server gets a new password with which another server of its site has already started."""
+    """Return whether a program's server gets a new password with which another server of its site has
+    already started.
+    """
     old, new = (one.settings.get("password", 0) for one in (run.previous, run))
     others = (one for one in records.runs if one.site == run.site and one.server != run.server)
     started = {one.settings.get("password", 0) for one in others if one.started_at <= run.started_at}
@@ -102,8 +105,8 @@ def follows_password(records, run):
 
 
 def is_behind_call(records, stopped):
-    """Return whether the other side of a call had left their port when a program was stopped. If both were stopped at the
-    same moment, only the sign counts as behind, so that the two cannot excuse each other.
+    """Return whether the other side of a call had left their port when a program was stopped. If both were stopped at
+    the same moment, only the sign counts as behind, so that the two cannot excuse each other.
     """
     others = [
         one
@@ -125,8 +128,8 @@ def _follows_call(records, stopped, run):
 
 
 def cannot_ask_its_site(records, run, now):
-    """Return whether a server has lost its files, and has started while its peers and the coordinator may have been silent.
-    A peer knows what the site runs only if it has the same program or shares its password.
+    """Return whether a server has lost its files, and has started while its peers and the coordinator may have been
+    silent. A peer knows what the site runs only if it has the same program or shares its password.
     """
     server = run.server
     losses = records.disturbed(0, server=server, only={"ledger", "wipe"})
@@ -140,9 +143,7 @@ def cannot_ask_its_site(records, run, now):
         *records.disturbed(since, site=site, only={"line"}),
         *records.disturbed(since, server=server, only={"cut"}),
     ]
-    silence += records.disturbed(
-        0, site="hq", only={"wipe"}
-    )  # a restored coordinator does not know what a site ran
+    silence += records.disturbed(0, site="hq", only={"wipe"})  # a restored coordinator does not know what a site ran
     peers = [
         one
         for one in records.runs
@@ -150,21 +151,17 @@ def cannot_ask_its_site(records, run, now):
         if one.program == run.program or "password" in one.settings.keys() & run.settings.keys()
     ]
     has_peer = peers and not records.disturbed(since, site=site, only={"cut", "pause", "agent"})
-    return (
-        bool(silence)
-        and not has_peer
-        and records.excuse("P2: if neither its site nor the coordinator can tell")
-    )
+    return bool(silence) and not has_peer and records.excuse("P2: if neither its site nor the coordinator can tell")
 
 
 def _has_passed_a_rollout(request):
-    return any(
-        text in request.output for text in ("and includes this change", "passes the rollout in progress")
-    )
+    return any(text in request.output for text in ("and includes this change", "passes the rollout in progress"))
 
 
 def _last_release_time(records, request, role):
-    """Return when the last release of a role before a request began. No rollout that the request has passed is older."""
+    """Return when the last release of a role before a request began. No rollout that the request has passed
+    is older.
+    """
     earlier = [one for one in records.accepted() if one.number < request.number]
     times = (
         one.at
@@ -189,43 +186,30 @@ def _is_taken_along_by_undo(records, request, stopped):
     later = [one for one in records.accepted() if request.at < one.at <= stopped.stopped_at]
     is_ended = any(one.kind in {"abort", "rollback"} or one.option("replace") for one in later)
     has_failed = records.has_failing_programs() or records.disturbed(request.at)
-    return has_started and (
-        is_ended or (has_failed and any(one.option("auto-revert") for one in records.accepted()))
-    )
+    return has_started and (is_ended or (has_failed and any(one.option("auto-revert") for one in records.accepted())))
 
 
 def _is_in_time(stopped, records, role, setting, old, new):
     if any(
-        not one.option("window") or one.kind != "rollback"
-        for one in changes.undoing(records, role, setting, old, new)
+        not one.option("window") or one.kind != "rollback" for one in changes.undoing(records, role, setting, old, new)
     ):
         return records.excuse("P2: an abort overrides it")
-    asking = changes.asking(records, role, setting, old, new) or changes.undoing(
-        records, role, setting, old, new
-    )
+    asking = changes.asking(records, role, setting, old, new) or changes.undoing(records, role, setting, old, new)
     if not asking or not window_of(asking[0], stopped.site):
         return True
     if any(one.option("replace") and not window_of(one, stopped.site) for one in asking):
         return True  # the same change has replaced the staged release, without a window for this site
-    if any(
-        not window_of(one, stopped.site)
-        for one in changes.asking_after_loss(records, role, setting, old, new)
-    ):
+    if any(not window_of(one, stopped.site) for one in changes.asking_after_loss(records, role, setting, old, new)):
         return records.excuse("P2: unless the plan said so")
     if _is_taken_along_by_undo(records, asking[0], stopped):
         return records.excuse("P2: has passed the undone rollout")
     if cannot_ask_its_site(records, stopped, stopped.stopped_at):
         return True
-    if any(
-        server == stopped.server and asking[0].at <= at <= stopped.stopped_at
-        for server, at in records.overrides
-    ):
+    if any(server == stopped.server and asking[0].at <= at <= stopped.stopped_at for server, at in records.overrides):
         return records.excuse("P2: overrode the wait")
     later = [one for one in records.accepted() if one.number >= asking[0].number]
     windows = [(one, window_of(one, stopped.site)) for one in later]
-    if any(
-        "--window" not in one.words and window for one, window in windows
-    ):  # it follows the active document
+    if any("--window" not in one.words and window for one, window in windows):  # it follows the active document
         is_undone = any(map(changes.can_undo, later)) or _is_shared_part_undone(records, asking[0], stopped)
         undone = records.accepted() if is_undone else later
         windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
@@ -238,7 +222,9 @@ def _is_in_time(stopped, records, role, setting, old, new):
 
 
 def _is_shared_part_undone(records, waiting, stopped):
-    """Return whether `default` was undone while a change was waiting. The section of `default` has the sites' windows."""
+    """Return whether `default` was undone while a change was waiting. The section of `default` has the
+    sites' windows.
+    """
     return any(
         one.kind in {"abort", "rollback"} and one.option("app") == "default"
         for one in (records.unrestricted or records).before(stopped.stopped_at).accepted()
@@ -268,9 +254,7 @@ def _releases(records, request, stopped):
         return records.excuse("P14: can start their waiting releases")
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
-    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(
-        request, stopped.site
-    )
+    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(request, stopped.site)
 
 
 def _hurries_pin(records, request, waiting, stopped):
@@ -292,8 +276,7 @@ def _hurries_pin(records, request, waiting, stopped):
 def _is_pin(old, new, site):
     """Return whether two documents differ in the variables of a site, and in nothing but the variables of sites."""
     rest = [
-        one | {"sites": {name: entry | {"variables": {}} for name, entry in one["sites"].items()}}
-        for one in (old, new)
+        one | {"sites": {name: entry | {"variables": {}} for name, entry in one["sites"].items()}} for one in (old, new)
     ]
     own = [one["sites"].get(site, {}).get("variables") for one in (old, new)]
     return rest[0] == rest[1] and own[0] != own[1]
@@ -311,17 +294,14 @@ def _takes_along(request, stopped):
 
 
 def _is_at_once(request):
-    return "--now" in request.words or (
-        request.kind == "apply" and request.words[:2] == ["upgrade", "rollback"]
-    )
+    return "--now" in request.words or (request.kind == "apply" and request.words[:2] == ["upgrade", "rollback"])
 
 
 def _affects(records, request, server):
     """Return whether a request can have changed a role of the server."""
     earlier = [one for one in records.accepted() if one.number < request.number]
     is_certain = all(
-        one.is_certain and not changes.can_undo(one) and one.kind in {"apply", "rotate"}
-        for one in earlier[1:]
+        one.is_certain and not changes.can_undo(one) and one.kind in {"apply", "rotate"} for one in earlier[1:]
     )
     replaced = earlier[-2:] if request.option("replace") else earlier[-1:]  # the last may never be active
     return not is_certain or any(_roles(one, server) != _roles(request, server) for one in replaced)
@@ -359,11 +339,7 @@ def is_open(records, request, window, stopped):
         and max(request.at, stopped.stopped_at - TURNS_S) <= run.stopped_at <= stopped.stopped_at
     ]
     walls = [run.stopped_wall - before_s for run in turns for before_s in (0, BEGUN_S)]
-    scope = (
-        request.option("keep-per")
-        or request.option("by")
-        or ("system" if request.option("stages") else "site")
-    )
+    scope = request.option("keep-per") or request.option("by") or ("system" if request.option("stages") else "site")
     has_turns = scope == "system" or len(request.document["structure"].get(stopped.site, ())) > 1
     earliest = max(request.at, stopped.stopped_at - (TURNS_S if has_turns else BEGUN_S))
     if stopped.ended_at <= stopped.stopped_at:  # a fault may have interrupted a restart at any earlier time
@@ -384,9 +360,7 @@ def unnoticed_clock_errors(records, stopped):
     since = stopped.stopped_at - BEGUN_S
     for clock in records.disturbed(since, only={"clock"}):
         if clock.server == stopped.server:
-            faults = (
-                one for one in records.disturbed(since - OFFLINE_S) if one.began_at <= stopped.stopped_at
-            )
+            faults = (one for one in records.disturbed(since - OFFLINE_S) if one.began_at <= stopped.stopped_at)
             if any(_blocks_heartbeats(records, one, stopped) for one in faults):
                 yield clock.error_s
         elif clock.site == "hq" and records.disturbed(clock.began_at, server=stopped.server, only={"power"}):
@@ -459,18 +433,14 @@ def _must_keep(records, role, setting, old, new):
     """Return whether the change has asked for turns, and no later request has asked for a restart at once."""
     asking = changes.asking(records, role, setting, old, new)
     undos = [
-        one.number
-        for one in records.accepted()
-        if asking and one.number >= asking[0].number and changes.can_undo(one)
+        one.number for one in records.accepted() if asking and one.number >= asking[0].number and changes.can_undo(one)
     ]
     causes = asking[:1] + [
         one for one in asking if (undos and one.number > undos[0]) or _replaces(one, asking[0])
     ]  # an undone change starts anew
     causes += changes.asking_after_loss(records, role, setting, old, new)
     if changes.undoing(records, role, setting, old, new):
-        undone, *following = changes.since(
-            records, role, setting, old
-        )  # an undo goes in turns if the change did
+        undone, *following = changes.since(records, role, setting, old)  # an undo goes in turns if the change did
         causes += [undone, *(one for one in following if one.kind == "apply" and _replaces(one, undone))]
     if not causes or not all(map(_wants_turns, causes)):
         return False
@@ -480,9 +450,7 @@ def _must_keep(records, role, setting, old, new):
 
 def _replaces(request, earlier):
     """Return whether a request has taken the place of a staged rollout, and has announced that it takes no turns."""
-    return (
-        request.option("replace") and earlier.option("stages") and "all replicas together" in request.output
-    )
+    return request.option("replace") and earlier.option("stages") and "all replicas together" in request.output
 
 
 def check_keep(records, stopped):
@@ -503,13 +471,9 @@ def check_keep(records, stopped):
         records.excuse("P2: was already offline")
         return
     if off := {one.server for one in faults if one.kind == "power" and one.began_at < now < one.ended_at}:
-        wanted = [
-            role for role in {run.role for run in others if run.server in off} if _is_wanted(records, role)
-        ]
+        wanted = [role for role in {run.role for run in others if run.server in off} if _is_wanted(records, role)]
         if wanted:
-            raise BrokenPromiseError(
-                "P2", f"{stopped.role} was stopped while {wanted[0]} was offline, against `keep`"
-            )
+            raise BrokenPromiseError("P2", f"{stopped.role} was stopped while {wanted[0]} was offline, against `keep`")
     for role in {run.role for run in others}:
         served = [run for run in others if run.role == role and run.ready_at <= now]
         is_wanted = (
@@ -518,9 +482,7 @@ def check_keep(records, stopped):
             else False
         )
         if is_wanted and served[-1].stopped_at <= now:
-            raise BrokenPromiseError(
-                "P2", f"{stopped.role} was stopped while {role} was restarting, against `keep`"
-            )
+            raise BrokenPromiseError("P2", f"{stopped.role} was stopped while {role} was restarting, against `keep`")
 
 
 def _is_wanted(records, role):
@@ -533,9 +495,7 @@ def _may_ignore_offline(records, stopped, faults):
     faults = [fault for fault in faults if fault.ended_at > stopped.stopped_at - RELAY_SILENT_S]
     if any(fault.began_at <= one.at <= fault.ended_at + OFFLINE_S for fault in faults for one in requests):
         return True
-    is_forced = any(map(changes.can_undo, requests)) or any(
-        server == stopped.server for server, _ in records.overrides
-    )
+    is_forced = any(map(changes.can_undo, requests)) or any(server == stopped.server for server, _ in records.overrides)
     return is_forced and bool(faults)
 
 
@@ -548,9 +508,7 @@ def _check_kept_number(records, stopped, run):
     by = request.option("by") or request.document.get("rollout", {}).get("by")
     is_per_site = (request.option("keep-per") or by) == "site"
     shops = [one for one in records.runs if one.program == records.program and one.role != stopped.role]
-    shops = [
-        one for one in shops if one.role in request.programs and (one.site == run.site or not is_per_site)
-    ]
+    shops = [one for one in shops if one.role in request.programs and (one.site == run.site or not is_per_site)]
     serving = {one.role for one in shops if one.serves(now)}
     restarting = {one.role for one in shops if request.at < one.stopped_at <= now} - serving
     if restarting and stopped.ready_at <= now and len(serving) < int(request.option("keep") or 1):

@@ -38,7 +38,9 @@ def test_an_answer_has_room_for_fields_and_words_of_a_newer_server(shape):
 
 
 def test_the_command_line_reads_an_unknown_word_and_passes_over_an_unknown_field():
-    body = b'{"revision": 7, "colour": "red", "events": [{"type": "expire", "item": {"key": "a", "encoding": "zip85"}}]}'
+    body = (
+        b'{"revision": 7, "colour": "red", "events": [{"type": "expire", "item": {"key": "a", "encoding": "zip85"}}]}'
+    )
     reported = api_client.Answer(200, body).as_(kv.Watched)
     assert (reported.revision, reported.events[0].type) == (7, "expire")
 

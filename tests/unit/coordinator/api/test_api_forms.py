@@ -85,9 +85,7 @@ def test_a_document_saved_by_an_editor_of_windows_is_a_document_all_the_same() -
 
 
 def test_waiting_is_bounded() -> None:
-    request = built(
-        "ROLLOUT", parameters.RequestParts(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"})
-    )
+    request = built("ROLLOUT", parameters.RequestParts(path={"rollout": "ro-7"}, query={"index": "9", "wait": "5m"}))
     assert request == base.WaitRollout(rollout="ro-7", index=9, wait_s=limits.HTTP_WAIT_S, by_site=True)
 
 

@@ -40,9 +40,7 @@ def link() -> Link:
 
 @pytest.fixture
 def upward(link: Link) -> forwarding.Forwarder:
-    return forwarding.Forwarder(
-        link, mic_world.Clock(), answer_cache.ResponseCache(answer_cache.no_local_config)
-    )
+    return forwarding.Forwarder(link, mic_world.Clock(), answer_cache.ResponseCache(answer_cache.no_local_config))
 
 
 async def response_source(upward: forwarding.Forwarder, who: forwarding.RequestMetadata, verb: Verb) -> str:
@@ -83,9 +81,7 @@ async def test_a_caller_that_the_coordinator_has_since_rejected_gets_no_cached_r
     assert await response_source(upward, ANN, STATUS) == "before", "let in again"
 
 
-async def test_a_caller_that_has_logged_out_gets_no_cached_response(
-    link: Link, upward: forwarding.Forwarder
-) -> None:
+async def test_a_caller_that_has_logged_out_gets_no_cached_response(link: Link, upward: forwarding.Forwarder) -> None:
     assert await response_source(upward, ANN, STATUS) == "now"
     assert await response_source(upward, ANN, LOGOUT) == "now"
     link.code = "unreachable"

@@ -26,9 +26,7 @@ def test_a_blank_site_does_not_end_the_freeze_of_the_whole_system(body):
 
 
 def test_every_client_may_send_the_published_default_of_a_selector():
-    checked = [
-        route for route in routes.BY_VERB.values() if (route.body_type or route.request) in selectors.IN_BODY
-    ]
+    checked = [route for route in routes.BY_VERB.values() if (route.body_type or route.request) in selectors.IN_BODY]
     assert len(checked) >= len(selectors.IN_BODY)
     for route in checked:
         field = selectors.IN_BODY[route.body_type or route.request]

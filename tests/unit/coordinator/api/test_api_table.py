@@ -62,9 +62,7 @@ def test_a_code_nobody_knows_is_our_fault() -> None:
     assert statuses.for_code("strange").status == 500
 
 
-@pytest.mark.parametrize(
-    ("status", "code"), [(404, "not_found"), (400, "syntax"), (417, "syntax"), (500, "internal")]
-)
+@pytest.mark.parametrize(("status", "code"), [(404, "not_found"), (400, "syntax"), (417, "syntax"), (500, "internal")])
 def test_what_the_library_refuses_gets_a_code(status: int, code: str) -> None:
     assert statuses.code_of(status) == code
 

@@ -17,12 +17,8 @@ def test_it_names_every_path_that_is_open_and_fits_on_a_terminal() -> None:
 
 @pytest.mark.anyio
 async def test_a_visitor_without_a_token_gets_directions() -> None:
-    app = server.application(
-        fake_mic.FakeUpstream(), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics()
-    )
-    asking: test_utils.TestClient[web.Request, web.Application] = test_utils.TestClient(
-        test_utils.TestServer(app)
-    )
+    app = server.application(fake_mic.FakeUpstream(), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
+    asking: test_utils.TestClient[web.Request, web.Application] = test_utils.TestClient(test_utils.TestServer(app))
     async with asking:
         answer = await asking.get("/")
         assert answer.status == 200

@@ -29,7 +29,9 @@ def put(key: bytes, **more: object) -> object:
 
 
 async def test_one_of_many_finds_a_prefix_empty() -> None:
-    """The store's conditions name single keys: without a turn of its own each of them would have found nothing there."""
+    """The store's conditions name single keys: without a turn of its own each of them would have found
+    nothing there.
+    """
     world, won = mic_world.World(), []
     async with world.running() as (served, _tree):
         none = rpc.Compare(key=b"boss/", range_end=b"boss0", target=rpc.Compare.CREATE, create_revision=0)
@@ -66,9 +68,7 @@ async def test_a_key_that_its_lease_takes_meanwhile_is_looked_at_again() -> None
                 world.store._apply(commands.LeaseRevoke(lease))
 
         world.store.before = expires
-        there = rpc.Compare(
-            key=b"a", range_end=b"b", target=rpc.Compare.VERSION, result=rpc.Compare.GREATER, version=0
-        )
+        there = rpc.Compare(key=b"a", range_end=b"b", target=rpc.Compare.VERSION, result=rpc.Compare.GREATER, version=0)
         request = rpc.TxnRequest(compare=[there], success=[put(b"b")], failure=[put(b"c")])
         answer = await transactions.txn(await build_call(world, served, request))
         assert not answer.succeeded
@@ -99,9 +99,7 @@ async def test_nobody_writes_under_a_lease_of_the_system() -> None:
 
 
 def test_keys_that_keep_changing_are_no_compaction() -> None:
-    status, sentence = refusals.status_and_message(
-        errors.ConflictError("the keys of this transaction keep changing")
-    )
+    status, sentence = refusals.status_and_message(errors.ConflictError("the keys of this transaction keep changing"))
     assert (status.name, sentence) == ("ABORTED", "tiercast: the keys of this transaction keep changing")
 
 

@@ -22,9 +22,7 @@ CALL = SimpleNamespace(token="secret", peer=lambda: "10.1.0.5", time_remaining=l
 class Relay:
     def __init__(self):
         self.sent = {}
-        self.upward = parent_requests.PendingRequests(
-            lambda number, _verb, data: self.sent.update({number: data})
-        )
+        self.upward = parent_requests.PendingRequests(lambda number, _verb, data: self.sent.update({number: data}))
         leader = forwarded_writes.UpstreamCoordinator(operations.KV_WRITE.since, None)
         self.forwarder = forwarded_writes.Forwarder(self.upward, lambda: leader, None)
 
@@ -36,9 +34,7 @@ class Relay:
         number, data = self.sent.popitem()
         write = operations.KV_WRITE.decode_request(data)
         assert (write.token, write.within_s) == ("secret", 90.0)
-        self.upward.on_response(
-            number, code, operations.KV_WRITE.encode_response(written or messages.Written())
-        )
+        self.upward.on_response(number, code, operations.KV_WRITE.encode_response(written or messages.Written()))
 
 
 async def test_writes_that_their_clients_have_given_up_cannot_overflow_a_slow_connection():

@@ -32,9 +32,7 @@ class Peer:
         self.cancelled.append(stream.number)
 
     def open(self, number, headers=REQUEST):
-        self.server.receive(
-            encode_frame(http2.HEADERS, http2.END_HEADERS, number, self.encoder.encode(headers))
-        )
+        self.server.receive(encode_frame(http2.HEADERS, http2.END_HEADERS, number, self.encoder.encode(headers)))
         return self.streams[number]
 
     def grant(self, number, size):
@@ -60,9 +58,7 @@ def settings(name, *values):
 
 
 def headers(number, fields=REQUEST, flags=0):
-    return encode_frame(
-        http2.HEADERS, http2.END_HEADERS | flags, number, http2_headers.encode_headers(*fields)
-    )
+    return encode_frame(http2.HEADERS, http2.END_HEADERS | flags, number, http2_headers.encode_headers(*fields))
 
 
 def conversation():
@@ -107,9 +103,7 @@ def test_a_response_waits_for_the_windows_of_its_stream_and_of_the_connection():
     assert peer.data() == b""
     peer.grant(0, 1_000_000)
     assert peer.data() == body[65_535:66_535]
-    peer.server.receive(
-        encode_frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.INITIAL_WINDOW_SIZE, 1_000_000))
-    )
+    peer.server.receive(encode_frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.INITIAL_WINDOW_SIZE, 1_000_000)))
     assert peer.data() == body[66_535:]
     assert not stream.unsent
 
@@ -118,9 +112,7 @@ def test_a_cancelled_stream_sends_nothing_more_and_its_late_frames_are_ignored()
     peer = Peer()
     peer.server.send_data(peer.open(1), bytes(100_000))
     peer.frames()
-    peer.server.receive(
-        encode_frame(http2.RST_STREAM, 0, 1, bytes(4)) + encode_frame(http2.DATA, 0, 1, b"late")
-    )
+    peer.server.receive(encode_frame(http2.RST_STREAM, 0, 1, bytes(4)) + encode_frame(http2.DATA, 0, 1, b"late"))
     peer.grant(0, 100_000)
     peer.grant(1, 100_000)
     assert (peer.cancelled, peer.frames(), peer.streams[1].received) == ([1], [], b"")
@@ -188,9 +180,17 @@ def test_a_violation_ends_the_connection(data, code):
         (headers(1, (REQUEST[0], *REQUEST)), "PROTOCOL_ERROR"),
         (headers(1, ((":status", "200"), *REQUEST)), "PROTOCOL_ERROR"),
         (headers(1, (*REQUEST[:2], (":path", ""))), "PROTOCOL_ERROR"),
-        *((headers(1, (*REQUEST, field)), "PROTOCOL_ERROR") for field in (
-            ("Token", "a"), ("a", "b\n"), ("a", " b"), ("connection", "close"), ("te", "gzip"), ("content-length", "-1"),
-        )),
+        *(
+            (headers(1, (*REQUEST, field)), "PROTOCOL_ERROR")
+            for field in (
+                ("Token", "a"),
+                ("a", "b\n"),
+                ("a", " b"),
+                ("connection", "close"),
+                ("te", "gzip"),
+                ("content-length", "-1"),
+            )
+        ),
         (headers(1, (*REQUEST, ("content-length", "2"))) + encode_frame(http2.DATA, 1, 1, b"a"), "PROTOCOL_ERROR"),
         (headers(1) + headers(1, [("a", "b")]), "PROTOCOL_ERROR"),
         (headers(1) + headers(1, flags=http2.END_STREAM), "PROTOCOL_ERROR"),
@@ -200,7 +200,7 @@ def test_a_violation_ends_the_connection(data, code):
         (headers(1, flags=http2.END_STREAM) + headers(1), "STREAM_CLOSED"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
-)  # fmt: skip
+)
 def test_a_stream_error_resets_only_its_stream(data, code):
     peer = Peer()
     peer.server.receive(data + encode_frame(http2.DATA, 0, 1, b"late") + headers(3))

@@ -135,9 +135,7 @@ async def test_a_deadline_in_the_middle_of_a_response_resets_the_stream(port):
     assert client.resets == {number: http2.Code.CANCEL}
 
 
-@pytest.mark.parametrize(
-    ("method", "status"), [("/t/Write", UNAUTHENTICATED), (f"{HEALTH}/Watch", RESOURCE_EXHAUSTED)]
-)
+@pytest.mark.parametrize(("method", "status"), [("/t/Write", UNAUTHENTICATED), (f"{HEALTH}/Watch", RESOURCE_EXHAUSTED)])
 async def test_a_connection_without_credentials_keeps_only_a_few_calls_open(port, method, status):
     client = http2_client.Client(port)
     calls = [client.open(method, token="") for _ in range(100)]
@@ -164,9 +162,7 @@ async def test_the_health_service_knows_only_the_whole_port(port):
     client = http2_client.Client(port)
     whole, named = bytes(5), b"\0\0\0\0\3\x0a\1x"
     calls = [
-        client.open(f"{HEALTH}/{method}", body, token="")
-        for method in ("Check", "Watch")
-        for body in (whole, named)
+        client.open(f"{HEALTH}/{method}", body, token="") for method in ("Check", "Watch") for body in (whole, named)
     ]
     await settle()
     assert [(client.status(number), client.data.get(number, b"")[5:]) for number in calls] == [

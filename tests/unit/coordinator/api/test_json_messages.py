@@ -14,9 +14,7 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
         b'{"key": "YQ==", "range_end": "Yg==", "limit": "3", "sort_order": "DESCEND"}',
         b'{"key": "YQ==", "rangeEnd": "Yg==", "limit": 3, "sortOrder": 2, "unknown": [1], "revision": null}',
     ):
-        wanted = rpc_pb2.RangeRequest(
-            key=b"a", range_end=b"b", limit=3, sort_order=rpc_pb2.RangeRequest.DESCEND
-        )
+        wanted = rpc_pb2.RangeRequest(key=b"a", range_end=b"b", limit=3, sort_order=rpc_pb2.RangeRequest.DESCEND)
         assert json_messages.parse_request_body(body, rpc_pb2.RangeRequest) == wanted
     assert json_messages.parse_request_body(b" ", rpc_pb2.RangeRequest) == rpc_pb2.RangeRequest()
 

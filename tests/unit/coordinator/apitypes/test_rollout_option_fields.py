@@ -6,12 +6,17 @@ import pytest
 from coordinator.apitypes import base, secrets, stages, upgrades
 from coordinator.cli.commands.configuration import rollout_options
 
-_SHARED = "stages stage_s keep stages_default at_once confirm_s by keep_per window auto_revert replace urgent skip_frozen"
+_SHARED = (
+    "stages stage_s keep stages_default at_once confirm_s by keep_per window auto_revert replace urgent skip_frozen"
+)
 RELEASED_ORDER = {
-    base.Apply: f"source if_revision if_generation if_digest if_base_digest message dry_run allow_removals steps strand {_SHARED}",
+    base.Apply: (
+        "source if_revision if_generation if_digest if_base_digest message dry_run allow_removals "
+        f"steps strand {_SHARED}"
+    ),
     base.Plan: f"source full rollback strand {_SHARED}",
-    base.Rollback: "to if_revision if_generation message dry_run allow_removals steps strand replace stages stage_s keep "
-    "at_once confirm_s by keep_per window auto_revert urgent skip_frozen",
+    base.Rollback: "to if_revision if_generation message dry_run allow_removals steps strand replace stages "
+    "stage_s keep at_once confirm_s by keep_per window auto_revert urgent skip_frozen",
     secrets.Put: f"message dry_run {_SHARED} name value",
     secrets.Rotate: f"message dry_run {_SHARED} patterns",
     upgrades.Upgrade: "version rollback stages stage_s by window at_once replace skip_frozen message dry_run",

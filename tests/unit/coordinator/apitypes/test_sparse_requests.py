@@ -1,4 +1,6 @@
-"""Requests between programs name only what was given, so that older programs, which refuse unknown fields, take them."""
+"""Requests between programs name only what was given, so that older programs, which refuse unknown fields,
+take them.
+"""
 
 import msgspec
 import pytest

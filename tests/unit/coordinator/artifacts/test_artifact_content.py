@@ -95,9 +95,7 @@ def test_a_pack_with_an_unsafe_manifest_writes_nothing(tmp_path):
     source = sources.Source((entry,), lambda _entry: bytes(tmp_path / "data"))
     path = artifact_trees.write_pack(tmp_path / "pack", source)
     with pytest.raises(errors.UsageError):
-        content.import_pack(
-            store.Store(tmp_path / "store"), path, manifest.digest(manifest.encode((entry,))), "x"
-        )
+        content.import_pack(store.Store(tmp_path / "store"), path, manifest.digest(manifest.encode((entry,))), "x")
     assert not list(tmp_path.rglob("escaped"))
 
 
@@ -117,9 +115,7 @@ def test_a_sender_notices_its_own_damage_and_stops_offering_that_version(pair, v
     artifact_trees.overwrite(pair.sender.files(digest) / "app.bin", b"rot")
     with pytest.raises(errors.DamagedError):
         content.export_pack(pair.sender, pair.new, pair.old)
-    assert [held.digest for held in pair.sender.list_artifacts() if not pair.sender.has(held.digest)] == [
-        digest
-    ]
+    assert [held.digest for held in pair.sender.list_artifacts() if not pair.sender.has(held.digest)] == [digest]
 
 
 def test_a_damaged_cached_pack_is_made_again(pair):

@@ -144,9 +144,7 @@ def test_a_damaged_archive_is_never_read_as_a_shorter_one(tmp_path, case):
 def test_an_extreme_compression_ratio_is_rejected_before_anything_is_written(tmp_path, monkeypatch, kind):
     monkeypatch.setattr(limits, "ARCHIVE_RATIO_FROM_BYTES", 1000)
     zeros = bytes(2_000_000)
-    data = (
-        gzip.compress(tar_of(member("zeros", data=zeros))) if kind == "tar" else zip_of(("zeros", 0, zeros))
-    )
+    data = gzip.compress(tar_of(member("zeros", data=zeros))) if kind == "tar" else zip_of(("zeros", 0, zeros))
     with pytest.raises(errors.TooLargeError, match="'zeros'"):
         unpacked(tmp_path, data)
     assert not list((tmp_path / "scratch").iterdir())

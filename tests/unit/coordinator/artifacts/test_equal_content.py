@@ -125,9 +125,7 @@ def test_a_damaged_artifact_takes_no_other_artifact_out_of_a_backup(head_office,
 
 def test_a_base_that_is_damaged_only_in_omitted_content_is_not_used_for_a_patch(head_office):
     expected = head_office.trees()
-    head_office.digests = {
-        name: head_office.digests[name] for name in ("shop/1", "till/1", "shop/3", "shop/2")
-    }
+    head_office.digests = {name: head_office.digests[name] for name in ("shop/1", "till/1", "shop/3", "shop/2")}
     artifact_trees.overwrite(head_office.file("shop/3", "b"), C)
     assert head_office.trees(head_office.back_up_and_restore()[1]) == expected
     assert not head_office.store.has(head_office.digests["shop/3"])

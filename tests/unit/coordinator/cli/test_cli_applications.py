@@ -14,9 +14,7 @@ from tests.support import application_documents, fake_mic, fake_mic_holds, fake_
 
 Verb = base.Verb
 PARTS = tuple(
-    base.Applied(
-        names.Version(1, revision), "d" * 64, f"ro-{revision}", unchanged=False, applications=(name,)
-    )
+    base.Applied(names.Version(1, revision), "d" * 64, f"ro-{revision}", unchanged=False, applications=(name,))
     for revision, name in ((42, "shop"), (43, "signs"))
 )
 
@@ -27,9 +25,7 @@ def cli(tmp_path):
 
 
 def requests(cli, verb):
-    return [
-        msgspec.structs.asdict(request) for sent_verb, request in cli.system.requests if sent_verb == verb
-    ]
+    return [msgspec.structs.asdict(request) for sent_verb, request in cli.system.requests if sent_verb == verb]
 
 
 @pytest.mark.parametrize(
@@ -179,9 +175,7 @@ def test_a_site_waits_for_the_changes_that_it_has_missed_under_their_shortened_m
     cli.system.answers[Verb.APPLICATIONS] = applications.ApplicationsView(
         (msgspec.structs.replace(fake_mic_holds.SIGNS, sites=(site,), versions=versions, releases=()),)
     )
-    assert [row[3] for row in version_rows(cli, "status")] == [
-        "revision 10 (undo of revision 9: revision 9 was...)"
-    ]
+    assert [row[3] for row in version_rows(cli, "status")] == ["revision 10 (undo of revision 9: revision 9 was...)"]
 
 
 def test_sites_share_a_row_only_if_they_run_the_same(cli):
@@ -194,8 +188,7 @@ def test_sites_share_a_row_only_if_they_run_the_same(cli):
         "f": {"has_fallen_back": True},
     }
     listed = tuple(
-        msgspec.structs.replace(fake_mic_holds.SIGNS.sites[0], site=site, **fields)
-        for site, fields in sites.items()
+        msgspec.structs.replace(fake_mic_holds.SIGNS.sites[0], site=site, **fields) for site, fields in sites.items()
     )
     cli.system.answers[Verb.APPLICATIONS] = applications.ApplicationsView(
         (msgspec.structs.replace(fake_mic_holds.SIGNS, sites=listed),)
@@ -213,9 +206,7 @@ def test_sites_share_a_row_only_if_they_run_the_same(cli):
     ]
 
 
-@pytest.mark.parametrize(
-    ("application", "changed"), [("signs", {"b001-signs"}), ("default", {"b001-ic", "b002-ic"})]
-)
+@pytest.mark.parametrize(("application", "changed"), [("signs", {"b001-signs"}), ("default", {"b001-ic", "b002-ic"})])
 def test_an_offline_plan_takes_only_the_section_of_the_application(cli, tmp_path, application, changed):
     change = """
     applications: {shop: {variables: {tax: "20"}}, signs: {variables: {banner: new}}}
@@ -264,14 +255,10 @@ FILTERED = {
 
 @pytest.mark.parametrize("rejects", [True, False])
 @pytest.mark.parametrize("command", FILTERED)
-def test_a_coordinator_that_rejects_or_ignores_the_application_gets_no_further(
-    cli, tmp_path, command, rejects
-):
+def test_a_coordinator_that_rejects_or_ignores_the_application_gets_no_further(cli, tmp_path, command, rejects):
     (file := tmp_path / "signs.yaml").write_text("applications: {signs: {}}")
     if rejects:
-        cli.system.answers[FILTERED[command]] = base.Problem(
-            "usage", "Object contains unknown field `application`"
-        )
+        cli.system.answers[FILTERED[command]] = base.Problem("usage", "Object contains unknown field `application`")
     done = cli.run(*command.replace("FILE", str(file)).split(), "--app", "signs")
     assert (done.exit, done.out, "too old" in done.stderr) == (64, "", True)
     assert requests(cli, FILTERED[command])[-1]["application"] == "signs"

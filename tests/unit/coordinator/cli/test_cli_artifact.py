@@ -25,9 +25,7 @@ def build(tmp_path):
     return artifact_trees.write_tree(tmp_path / "build", FILES)
 
 
-def test_an_upload_continues_at_the_coordinators_offset_and_survives_a_lost_connection(
-    shell, build, tmp_path
-):
+def test_an_upload_continues_at_the_coordinators_offset_and_survives_a_lost_connection(shell, build, tmp_path):
     data = artifact_trees.write_pack(tmp_path / "pack", sources.read(build)).read_bytes()
     states = (artifacts.Stored(artifacts.MISSING), artifacts.Stored(artifacts.REPLICATING))
     shell.system.answers[Verb.ARTIFACT_PUT] = [*states, fake_mic_artifacts.GOOD[Verb.ARTIFACT_PUT]]
@@ -58,9 +56,7 @@ def test_a_download_is_verified_and_never_overwrites_or_leaves_anything(shell, b
     path = artifact_trees.write_pack(tmp_path / "pack", source)
 
     def get(data, folder):
-        content = artifacts.Content(
-            artifact_trees.digest_of(source), pack.read_pack_id(path), len(data), data
-        )
+        content = artifacts.Content(artifact_trees.digest_of(source), pack.read_pack_id(path), len(data), data)
         shell.system.answers[Verb.ARTIFACT_DOWNLOAD] = content
         return shell.run("artifact", "get", "shop/2", "-o", str(folder)).exit
 
@@ -97,9 +93,7 @@ def listed(*unused):
         ((), "", [listed("shop/1")], False, []),
     ],
 )
-def test_only_confirmed_artifacts_that_are_still_unused_are_removed(
-    shell, words, typed, responses, is_ok, removed
-):
+def test_only_confirmed_artifacts_that_are_still_unused_are_removed(shell, words, typed, responses, is_ok, removed):
     shell.system.answers[Verb.ARTIFACTS] = list(responses)
     done = shell.run("artifact", "rm", *words, typed=typed)
     requests = [request.name for verb, request in shell.system.requests if verb == Verb.ARTIFACT_REMOVE]

@@ -50,18 +50,14 @@ def test_names_of_the_system_complete_a_word(
     assert all(ask.timeout_s <= completion.PATIENCE_S for ask in system.asks)
 
 
-@pytest.mark.parametrize(
-    "problem", [errors.UnreachableError("away"), OSError("no"), errors.UsageError("none")]
-)
+@pytest.mark.parametrize("problem", [errors.UnreachableError("away"), OSError("no"), errors.UsageError("none")])
 def test_whoever_presses_the_key_sees_no_error(problem: Exception, system: terminal.System) -> None:
     system.answers |= {Verb.STATUS: problem, Verb.SERVERS: problem, Verb.HISTORY: problem}
     for complete in (completion.sites, completion.servers, completion.revisions):
         assert completed(complete, system) == []
 
 
-def test_a_system_that_is_slow_completes_nothing(
-    system: terminal.System, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_system_that_is_slow_completes_nothing(system: terminal.System, monkeypatch: pytest.MonkeyPatch) -> None:
     answered = threading.Event()
 
     def late(_ask: api_client.Ask) -> api_client.Answer:

@@ -1,4 +1,5 @@
-"""The CA that a context knows its system by: another one is taken once the system has shown it, and the old one is forgotten.
+"""The CA that a context knows its system by: another one is taken once the system has shown it, and the old one is
+forgotten.
 
 After a rotation contexts went on with the old CA for ever, and whoever had its key could be the system to them.
 """
@@ -92,9 +93,7 @@ def test_a_context_takes_another_ca_only_once_its_system_has_shown_it(
 
 
 @pytest.mark.parametrize("data", [b"\x90\x00\xff", "CA für uns".encode(), b"no PEM", b""])
-def test_a_file_that_is_no_ca_is_wrong_usage(
-    data: bytes, cli: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
+def test_a_file_that_is_no_ca_is_wrong_usage(data: bytes, cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     file = tmp_path / "ca.pem"
     file.write_bytes(data)
     done = cli.run("context", "ca", str(file))

@@ -28,7 +28,9 @@ def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
 
 
 def editor(cli: terminal.Terminal, tmp_path: pathlib.Path, *edits: str) -> pathlib.Path:
-    """One statement for each time that it opens; `text` is the first file's. What it saw stands in the folder returned."""
+    """One statement for each time that it opens; `text` is the first file's. What it saw stands in the
+    folder returned.
+    """
     seen = tmp_path / "seen"
     seen.mkdir()
     script = tmp_path / "editor.py"
@@ -45,9 +47,7 @@ def editor(cli: terminal.Terminal, tmp_path: pathlib.Path, *edits: str) -> pathl
     return seen
 
 
-def test_a_text_is_applied_on_the_revision_that_was_fetched(
-    cli: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
+def test_a_text_is_applied_on_the_revision_that_was_fetched(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     seen = editor(cli, tmp_path, "text = text.replace('web9', 'web1')")
     done = cli.run("edit", "--yes", "-m", "why")
     assert done.exit == 0, done

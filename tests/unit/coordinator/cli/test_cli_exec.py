@@ -95,9 +95,7 @@ def test_a_copy_resumes_only_the_same_file(tmp_path, partial, starts_again):
     path.write_bytes(partial)
     with path.open("a+b") as file:
         request = remote.Open(id="", role="backup", path="dump")
-        copy.ResumableDownload(
-            console(io.StringIO()), server_with(content, offsets), request, file, 600
-        ).perform()
+        copy.ResumableDownload(console(io.StringIO()), server_with(content, offsets), request, file, 600).perform()
     assert path.read_bytes() == content
     assert (0 in offsets) == starts_again
 
@@ -125,9 +123,7 @@ def test_an_exact_stream_that_was_cut_is_a_failure():
     assert (results.exit_code([result], is_exact=True), results.exit_code([result])) == (5, 0)
 
 
-@pytest.mark.parametrize(
-    ("data", "is_open", "warns"), [(b"x", False, True), (b"", True, True), (b"", False, False)]
-)
+@pytest.mark.parametrize(("data", "is_open", "warns"), [(b"x", False, True), (b"", True, True), (b"", False, False)])
 def test_redirected_input_is_noticed_without_being_read(data, is_open, warns):
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:

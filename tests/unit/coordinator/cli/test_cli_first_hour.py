@@ -81,9 +81,7 @@ def test_a_name_in_place_of_an_address_gets_a_hint(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(https, "_pinned_context", lambda _ca: None)
     with pytest.raises(errors.UnreachableError) as raised:
         https.HttpsClient(contexts.Context("c1", "ca")).call(api_client.Ask(path="/"))
-    assert raised.value.hint.startswith(
-        "check the host name, or use an address such as https://10.1.0.11:8443"
-    )
+    assert raised.value.hint.startswith("check the host name, or use an address such as https://10.1.0.11:8443")
 
 
 def test_a_missing_file_is_reported_before_the_missing_confirmation(

@@ -191,17 +191,12 @@ def test_a_pattern_never_restarts_a_job(cli):
 def test_an_empty_selector_is_an_error(cli):
     commands = [
         *(f"run df* {option}" for option in ("--site", "--on", "--label", "--like")),
-        *(
-            f"{name} --site"
-            for name in ("status", "events", "freeze", "thaw", "bundle create", "sso map g viewer")
-        ),
+        *(f"{name} --site" for name in ("status", "events", "freeze", "thaw", "bundle create", "sso map g viewer")),
         *("history --on", "roles --type", "audit --who", "rollout skip --on", "switchover db --to"),
         *("maintenance --until 1h", "admin remove ada --domain", "rollback --strand"),
     ]
     attempts = [(command, value) for command in commands for value in ("", " ", "central,", ",central")]
-    attempts += [
-        (command, "") for command in ("status", "status --context", "events --server", "admin token list")
-    ]
+    attempts += [(command, "") for command in ("status", "status --context", "events --server", "admin token list")]
     for command, value in attempts:
         done = cli.run(*command.split(), value)
         assert (done.exit, "empty" in done.stderr) == (64, True), (command, done)

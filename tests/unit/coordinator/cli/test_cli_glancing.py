@@ -58,9 +58,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
         ("a", "applying", "s0", "30.0 s", "role web1 is not ready yet"),
         ("b", "offline", "s0", "30.0 s", "no link"),
     ]
-    assert list(status_summary.notes(view, every=False)) == [
-        "offline: s1 (1 server, for 30.0 s, not enrolled)"
-    ]
+    assert list(status_summary.notes(view, every=False)) == ["offline: s1 (1 server, for 30.0 s, not enrolled)"]
     assert status_summary.omitted_servers_line(view) == ""
 
 
@@ -127,9 +125,7 @@ def test_the_headline_counts_canaries_and_is_not_converged_while_two_revisions_r
     view = msgspec.structs.replace(view, rollout=msgspec.structs.replace(view.rollout, state="converged"))
     following = base.NextRevision(names.Version(1, 43), "paused", "converged", 1, 1, 2, "")
     assert status_summary.overall_state(view) == ("converged", "2/2 servers ready")
-    assert status_summary.overall_state(
-        msgspec.structs.replace(view, staged=43, next_revision=following)
-    ) == (
+    assert status_summary.overall_state(msgspec.structs.replace(view, staged=43, next_revision=following)) == (
         "rollout paused",
         "3/4 servers ready, 1 offline; 2 servers assigned revision 43",
     )

@@ -1,6 +1,7 @@
 """What every command prints, word for word: stdout is data, stderr is for messages, and the exit code is part of it.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden.py`, then read the difference.
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden.py`, then
+read the difference.
 """
 
 import os
@@ -82,7 +83,10 @@ FAILED = fake_mic.rollout(
 
 BOUNDED = msgspec.structs.replace(
     fake_mic.GOOD[Verb.DIFF],
-    text="web: 7 roles on 4 sites: params.files.web.conf +90 -1\n    @@ -1 +1,90 @@\n    -a\n    +b\n    and 89 more lines",
+    text=(
+        "web: 7 roles on 4 sites: params.files.web.conf +90 -1\n    @@ -1 +1,90 @@\n    -a\n    +b\n"
+        "    and 89 more lines"
+    ),
     left_out=89,
 )
 LONG_PLAN = msgspec.structs.replace(fake_mic.PLANNED, left_out=160)
@@ -94,9 +98,7 @@ BY_SITE = msgspec.structs.replace(
         base.SiteProgress("north", "pending", 2, 2, 3),
     ),
 )
-DRAFT = base.Shown(
-    None, (), base.DraftView("d-7f3a", False, fake_mic.DIGEST, 2048, "admin", "try", 1_700_000_000.0)
-)
+DRAFT = base.Shown(None, (), base.DraftView("d-7f3a", False, fake_mic.DIGEST, 2048, "admin", "try", 1_700_000_000.0))
 
 
 def streamed(cli: terminal.Terminal) -> None:
@@ -120,9 +122,7 @@ def streamed(cli: terminal.Terminal) -> None:
 
 
 def reject_stream(cli: terminal.Terminal) -> None:
-    problem = api_client.Problem(
-        code="unauthenticated", detail="nobody knows this token", hint="log in again"
-    )
+    problem = api_client.Problem(code="unauthenticated", detail="nobody knows this token", hint="log in again")
     cli.system.streams = [[api_client.ProblemError(problem)]]
 
 
@@ -410,9 +410,7 @@ def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Ter
     pathlib.Path("changed.yaml").write_text(
         VALID.replace("ws1: {type: ws}", web).replace("dc1, ws1]", "dc1, ws1, web1]")
     )
-    pathlib.Path("cut-off.yaml").write_text(
-        VALID.replace("ws1: {type: ws}", "ws1: {type: ws, params: {port: 9443}}")
-    )
+    pathlib.Path("cut-off.yaml").write_text(VALID.replace("ws1: {type: ws}", "ws1: {type: ws, params: {port: 9443}}"))
     made = terminal.Terminal(tmp_path)
     assert made.run("plan", "system.yaml", "--out", "saved.plan").exit == 0
     pathlib.Path("broken.plan").write_bytes(pathlib.Path("saved.plan").read_bytes()[:100])

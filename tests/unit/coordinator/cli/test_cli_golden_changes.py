@@ -1,7 +1,7 @@
 """What the commands about maintenance, freezes and rollouts in stages print, word for word.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_changes.py`, then read the
-difference.
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_changes.py`,
+then read the difference.
 """
 
 import os
@@ -45,9 +45,7 @@ def staged(last: object) -> Callable[[terminal.Terminal], None]:
 
     def prepare(cli: terminal.Terminal) -> None:
         taken = fake_mic.GOOD[Verb.APPLY]
-        before = msgspec.structs.replace(
-            STOPPED, version=names.Version(1, 42)
-        )  # what a web role without MIC remembers
+        before = msgspec.structs.replace(STOPPED, version=names.Version(1, 42))  # what a web role without MIC remembers
         cli.system.answers |= {
             Verb.APPLY: msgspec.structs.replace(taken, version=DONE.version, rollout="", staged=True),
             Verb.STAGES: [before, fake_mic_holds.STAGED, last],
@@ -57,9 +55,7 @@ def staged(last: object) -> Callable[[terminal.Terminal], None]:
 
 
 def tried(cli: terminal.Terminal) -> None:
-    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(
-        fake_mic.STATUS, trial=fake_mic_holds.UNCONFIRMED
-    )
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, trial=fake_mic_holds.UNCONFIRMED)
 
 
 def none_held(cli: terminal.Terminal) -> None:
@@ -67,9 +63,7 @@ def none_held(cli: terminal.Terminal) -> None:
 
 
 def held(cli: terminal.Terminal) -> None:
-    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(
-        fake_mic.STATUS, holds=fake_mic_holds.HELD.holds
-    )
+    cli.system.answers[Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, holds=fake_mic_holds.HELD.holds)
 
 
 CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
@@ -240,9 +234,7 @@ def test_the_guard_is_omitted_for_a_system_that_does_not_know_it(cli: terminal.T
     assert cli.run("apply", "system.yaml", "--yes", "--allow-removals", "3").exit != 0
 
 
-@pytest.mark.parametrize(
-    "text", ["", "25:00", "soon", "99999999-01-01", "2026-13-01", "0s", "18.30", "2026", "90"]
-)
+@pytest.mark.parametrize("text", ["", "25:00", "soon", "99999999-01-01", "2026-13-01", "0s", "18.30", "2026", "90"])
 def test_what_is_no_moment_is_refused(text: str) -> None:
     with pytest.raises(errors.UsageError):
         until.to_request_fields(text, 0.0)

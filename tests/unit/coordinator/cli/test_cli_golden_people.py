@@ -1,7 +1,7 @@
 """What the commands about people, tokens, domains and the audit print, word for word, and what they send.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_people.py`, then read the
-difference.
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_people.py`,
+then read the difference.
 """
 
 import os
@@ -181,7 +181,7 @@ def test_no_golden_file_is_left_over() -> None:
     assert {path.stem for path in GOLDEN.glob("*.txt")} == set(CASES)
 
 
-# --- what they send, and what they keep ---------------------------------------------------------------------------------
+# --- what they send, and what they keep -------------------------------------------------------------------------------
 
 
 def token_of(cli: terminal.Terminal, name: str = "demo") -> str:
@@ -203,10 +203,7 @@ def test_the_first_login_sends_the_secret_and_keeps_the_new_token_in_its_place(
 
 def test_a_script_logs_in_by_stdin_alone(cli: terminal.Terminal) -> None:
     known(cli)
-    assert (
-        cli.run("login", "bea@branch", "--password-stdin", "--ttl", "1h", stdin=WORDS.encode() + b"\n").exit
-        == 0
-    )
+    assert cli.run("login", "bea@branch", "--password-stdin", "--ttl", "1h", stdin=WORDS.encode() + b"\n").exit == 0
     request = cli.system.request(Verb.LOGIN)
     assert (request.name, request.domain, request.password, request.ttl_s) == ("bea", "branch", WORDS, 3600.0)
     first(cli)
@@ -220,9 +217,7 @@ def test_a_system_that_was_named_by_its_address_becomes_a_context(
     (tmp_path / "ca.pem").write_text("PEM")
     cli.environment |= {"TIERCAST_CA": str(tmp_path / "ca.pem")}
     cli.system.answers[Verb.WHOAMI] = EXPIRED_TOKEN
-    done = cli.run(
-        "login", "ada", "--password-stdin", "--server", "https://10.1.0.11:8443", stdin=WORDS.encode()
-    )
+    done = cli.run("login", "ada", "--password-stdin", "--server", "https://10.1.0.11:8443", stdin=WORDS.encode())
     assert done.exit == 0, done.stderr
     made = contexts.read(contexts.path(cli.environment)).contexts["10.1.0.11"]
     assert (made.servers, made.ca, made.token) == (
@@ -251,9 +246,7 @@ def test_ones_own_password_by_stdin_needs_the_present_one_first(cli: terminal.Te
     )
 
 
-def test_an_export_is_private_and_an_import_sends_it_as_it_is(
-    cli: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
+def test_an_export_is_private_and_an_import_sends_it_as_it_is(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     assert cli.run("domains", "export", "branch", "-o", "out.json").exit == 0
     assert stat.S_IMODE((tmp_path / "out.json").stat().st_mode) == 0o600
     assert cli.run("domains", "import", "out.json", "--replace", "--domain", "other").exit == 0
@@ -266,9 +259,7 @@ def test_an_export_is_private_and_an_import_sends_it_as_it_is(
     )
 
 
-def test_an_export_of_the_audit_holds_every_page_oldest_first(
-    cli: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
+def test_an_export_of_the_audit_holds_every_page_oldest_first(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     pages = [
         people.AuditPage((fake_mic_people.audited(3), fake_mic_people.audited(4)), 3, 5, 4, True),
         people.AuditPage((fake_mic_people.audited(5),), 3, 5, 5, False),

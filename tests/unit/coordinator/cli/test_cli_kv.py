@@ -53,8 +53,7 @@ def test_all_pages_of_one_revision_are_read(cli: terminal.Terminal) -> None:
 
 def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Terminal) -> None:
     binary = [
-        Item(key=base64.b64encode(key).decode(), value="/w==", encoding="base64")
-        for key in (b"/kv/a", b"/kv/b\xff")
+        Item(key=base64.b64encode(key).decode(), value="/w==", encoding="base64") for key in (b"/kv/a", b"/kv/b\xff")
     ]
     pages = [
         kv.Ranged(revision=9, items=(binary[0],), more=True),
@@ -65,9 +64,7 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Termin
     cli.system.answers[Verb.KV_GET] = pages
     done = cli.run("kv", "get", "/kv/", "--prefix", "-o", "name")
     assert done.out == "/kv/a\n/kv/b\\xff\n/kv/c\n/kv/d\n"
-    requests = [
-        (one.encoding, one.key, one.after) for verb, one in cli.system.requests if verb == Verb.KV_GET
-    ]
+    requests = [(one.encoding, one.key, one.after) for verb, one in cli.system.requests if verb == Verb.KV_GET]
     assert requests == [
         ("", "/kv/", ""),
         ("", "/kv/", "/kv/a"),
@@ -77,9 +74,7 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Termin
 
 
 @pytest.mark.parametrize("character", [b"\0", b"\n", b'"', "é".encode()])
-def test_the_largest_value_fits_into_a_request_whatever_it_has(
-    character: bytes, cli: terminal.Terminal
-) -> None:
+def test_the_largest_value_fits_into_a_request_whatever_it_has(character: bytes, cli: terminal.Terminal) -> None:
     value = character * (limits.STORE_VALUE_BYTES // len(character))
     assert cli.run("kv", "put", "k", stdin=value).exit == 0
     request = cli.system.request(Verb.KV_PUT)

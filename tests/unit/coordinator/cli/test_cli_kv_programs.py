@@ -40,9 +40,7 @@ def coded(data: bytes) -> str:
 
 
 @pytest.mark.parametrize("form", ["plain", "json"])
-def test_a_command_gets_each_change_as_data(
-    cli: terminal.Terminal, tmp_path: pathlib.Path, form: str
-) -> None:
+def test_a_command_gets_each_change_as_data(cli: terminal.Terminal, tmp_path: pathlib.Path, form: str) -> None:
     value = b"$(touch never)\xff\0"
     item = Item(key=coded(b"/kv/`a`\xfe"), value=coded(value), encoding="base64", mod_revision=43)
     gone = Item(key="/kv/b", mod_revision=44)
@@ -53,7 +51,8 @@ def test_a_command_gets_each_change_as_data(
     ]
     code = (
         "import os, sys; file = open(sys.argv[1], 'ab'); e = os.environb;"
-        "file.write(b'|'.join([e[b'TIERCAST_EVENT'], e[b'TIERCAST_KEY'], e[b'TIERCAST_REVISION'], sys.stdin.buffer.read()]) + b';')"
+        "file.write(b'|'.join([e[b'TIERCAST_EVENT'], e[b'TIERCAST_KEY'], e[b'TIERCAST_REVISION'], "
+        "sys.stdin.buffer.read()]) + b';')"
     )
     seen = tmp_path / "seen"
     done = cli.run("kv", "watch", "--prefix", "-o", form, *script(code), str(seen))
@@ -265,9 +264,7 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
         (b'{"key": "a", "value": "' + b"v" * (limits.STORE_VALUE_BYTES + 1) + b'"}', "too large"),
     ],
 )
-def test_the_whole_file_is_checked_before_any_request(
-    cli: terminal.Terminal, data: bytes, expected_text: str
-) -> None:
+def test_the_whole_file_is_checked_before_any_request(cli: terminal.Terminal, data: bytes, expected_text: str) -> None:
     done = cli.run("kv", "import", stdin=data)
     assert done.exit == 64
     assert expected_text in done.stderr, done.stderr

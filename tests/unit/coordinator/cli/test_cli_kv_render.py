@@ -32,9 +32,7 @@ def render(text, **keys):
 
 
 def listing(revision, **keys):
-    items = tuple(
-        kv.Item(key=f"/kv/{key}", value=value, mod_revision=revision) for key, value in keys.items()
-    )
+    items = tuple(kv.Item(key=f"/kv/{key}", value=value, mod_revision=revision) for key, value in keys.items())
     return kv.Ranged(revision=revision, items=items)
 
 

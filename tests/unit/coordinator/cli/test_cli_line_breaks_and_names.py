@@ -21,9 +21,7 @@ def cli(tmp_path):
 
 
 def test_a_long_line_breaks_between_words_and_never_in_a_command():
-    line = (
-        "  hint: \x1b[31mfailed\x1b[0m " + "word " * 9 + "run `tiercast describe b001-shop` to see the cause"
-    )
+    line = "  hint: \x1b[31mfailed\x1b[0m " + "word " * 9 + "run `tiercast describe b001-shop` to see the cause"
     lines = session.strip_colours(line_breaks.wrap(line, 70)).splitlines()
     assert lines[1] == "    `tiercast describe b001-shop` to see the cause"
     assert " ".join(lines).split() == session.strip_colours(line).split()
@@ -108,8 +106,7 @@ def test_the_name_of_a_role_with_a_count_selects_its_numbered_copies(cli, word, 
 
 def test_many_servers_that_are_not_installed_do_not_hide_an_offline_server(cli, monkeypatch):
     servers = [
-        fake_mic.server(f"b{n}", "north", "absent", linked=False, revision="r42" if n == 7 else "")
-        for n in range(8)
+        fake_mic.server(f"b{n}", "north", "absent", linked=False, revision="r42" if n == 7 else "") for n in range(8)
     ]
     monkeypatch.setattr(fleet, "servers", lambda *_: servers)
     rows = tuple(views.RoleRow(f"b{n}-shop", "process", "", f"b{n}", "north", "ready") for n in range(8))
@@ -146,7 +143,4 @@ def test_a_job_whose_last_run_failed_is_described_as_failed(cli):
 
 
 def test_every_state_of_a_disconnected_server_is_counted_as_offline():
-    assert (
-        states.format_counts({"converged": 2, "lost": 1, "pending": 3, "unknown": 1})
-        == "2 converged, 5 offline"
-    )
+    assert states.format_counts({"converged": 2, "lost": 1, "pending": 3, "unknown": 1}) == "2 converged, 5 offline"

@@ -164,13 +164,9 @@ def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     documents = {
         "old": old,
         "new": dynamic_rules.base(
-            dynamic_rules.both(
-                dynamic_rules.other_address, dynamic_rules.move("mic1", "central.c1", "central.c2")
-            )
+            dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.move("mic1", "central.c1", "central.c2"))
         ),
-        "never": dynamic_rules.base(
-            dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.other_master_domain)
-        ),
+        "never": dynamic_rules.base(dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.other_master_domain)),
     }
     for name, document in documents.items():
         pathlib.Path(f"{name}.json").write_bytes(model.canonical(document))

@@ -45,12 +45,8 @@ def test_the_plan_of_a_draft_names_the_draft(cli: terminal.Terminal) -> None:
 
 @pytest.mark.parametrize("verdict", ["direct", "unchanged"])
 def test_the_question_counts_the_other_sites_and_offers_the_command_that_spares_them(cli, verdict):
-    predicted = forecast.Forecast(
-        revision=42, early=forecast.Early(sites=99, servers=198, instead="--urgent")
-    )
-    cli.system.answers[Verb.PLAN] = msgspec.structs.replace(
-        fake_mic.PLANNED, verdict=verdict, forecast=predicted
-    )
+    predicted = forecast.Forecast(revision=42, early=forecast.Early(sites=99, servers=198, instead="--urgent"))
+    cli.system.answers[Verb.PLAN] = msgspec.structs.replace(fake_mic.PLANNED, verdict=verdict, forecast=predicted)
     done = cli.run("apply", "system.yaml", "--now", "-m", "tax rate", typed="n\n")
     assert "`tiercast apply system.yaml -m 'tax rate' --urgent`" in done.stderr
     assert "and start waiting changes at 99 other sites (198 servers)? [y/N]" in done.stderr

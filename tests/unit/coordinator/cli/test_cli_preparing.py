@@ -36,7 +36,8 @@ def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
     done = cli.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 0
     assert done.out == (
-        "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check the revision when they reconnect: n3\n"
+        "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check the revision when they "
+        "reconnect: n3\n"
     )
     assert "revision 43 is prepared; no server runs it yet" in done.stderr
     assert done.stderr.endswith("activate the prepared revision with `tiercast apply --prepared`\n")

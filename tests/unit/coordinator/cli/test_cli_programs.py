@@ -26,11 +26,10 @@ def page(*texts: str, **changes: Any) -> programs.LogView:
     return msgspec.structs.replace(PAGE, lines=lines, **changes)
 
 
-def described(
-    role: str, health: str, level: str = "", detail: str = "", **changes: Any
-) -> programs.RoleDescribed:
+def described(role: str, health: str, level: str = "", detail: str = "", **changes: Any) -> programs.RoleDescribed:
     state = msgspec.structs.replace(
-        fake_mic_programs.STATE, role=role, health=health, level=level or ("ready" if health == "healthy" else "accepted"),
+        fake_mic_programs.STATE, role=role, health=health,
+        level=level or ("ready" if health == "healthy" else "accepted"),
         detail=detail,
     )  # fmt: skip
     return msgspec.structs.replace(DESCRIBED, role=role, state=state, **changes)
@@ -96,7 +95,8 @@ def test_follow_waits_at_the_server_over_its_absence_and_a_move(cli: terminal.Te
 def test_a_restart_waits_for_each_role_and_then_takes_the_next(cli: terminal.Terminal) -> None:
     starting = described("web1", "progressing")
     cli.system.answers[Verb.ROLE] = [
-        described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"), starting, described("web1", "healthy"),
+        described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"), starting,
+        described("web1", "healthy"),
         described("web2", "healthy"),
     ]  # fmt: skip
     done = cli.run("restart", "web1", "web2", "web1")
@@ -112,9 +112,7 @@ def test_a_role_that_does_not_come_back_is_the_last_one(cli: terminal.Terminal) 
     done = cli.run("restart", "web1", "web2", "web3")
     assert done.exit == 5
     assert "error: web1 on n1 failed after the restart: exited with status 1" in done.stderr
-    assert (
-        "hint: run `tiercast describe web1`" in done.stderr
-    )  # it answers for a program that has never run too
+    assert "hint: run `tiercast describe web1`" in done.stderr  # it answers for a program that has never run too
     assert done.stderr.endswith("not restarted: web2, web3\n")
     assert [verb for verb, _ in cli.system.requests].count(Verb.RESTART) == 1
 

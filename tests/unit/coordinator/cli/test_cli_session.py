@@ -46,14 +46,10 @@ def test_an_address_without_a_ca_says_where_to_get_one(cli: terminal.Terminal) -
     cli.environment = {"HOME": "/nowhere"}
     done = cli.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
     assert done.exit == 64
-    assert done.stderr.startswith(
-        "error: no CA certificate is configured for https://x:1\n  hint: set TIERCAST_CA="
-    )
+    assert done.stderr.startswith("error: no CA certificate is configured for https://x:1\n  hint: set TIERCAST_CA=")
 
 
-def test_another_context_can_be_named_and_made_the_current_one(
-    cli: terminal.Terminal, tmp_path: pathlib.Path
-) -> None:
+def test_another_context_can_be_named_and_made_the_current_one(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     place = contexts.path(cli.environment)
     contexts.write_context(place, "second", ["https://a:1", "https://b:2"], b"PEM", "t")
     assert contexts.read(place).current == "second"
@@ -96,9 +92,7 @@ def test_a_context_file_written_by_hand_in_yaml_is_read(tmp_path: pathlib.Path) 
         assert known.contexts["demo"].servers == ("https://a:1",)
 
 
-@pytest.mark.parametrize(
-    "text", ["[]", "{", "current: 1\n", "\x00", "{contexts: {a: {sever: x}}}", "a: *b\n"]
-)
+@pytest.mark.parametrize("text", ["[]", "{", "current: 1\n", "\x00", "{contexts: {a: {sever: x}}}", "a: *b\n"])
 def test_a_malformed_context_file_is_reported(tmp_path: pathlib.Path, text: str) -> None:
     place = tmp_path / "contexts.yaml"
     place.write_text(text)

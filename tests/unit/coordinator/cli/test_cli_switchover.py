@@ -20,9 +20,7 @@ def cli(tmp_path: pathlib.Path) -> terminal.Terminal:
 
 def seen(does: str, waits: str = "") -> programs.RoleDescribed:
     instances = (programs.Instance("redis1", "n1", "stopped"), programs.Instance("redis2", "n2", does))
-    return msgspec.structs.replace(
-        fake_mic_programs.DESCRIBED, role="redis2", instances=instances, waits=waits
-    )
+    return msgspec.structs.replace(fake_mic_programs.DESCRIBED, role="redis2", instances=instances, waits=waits)
 
 
 def test_it_waits_until_the_other_one_is_active(cli: terminal.Terminal) -> None:

@@ -54,8 +54,8 @@ START = "import sys; from coordinator.cli import start; start.main()"
             "drain n1",
             "unknown command 'drain'",
             (
-                "to empty a server, move its roles to another server in the document with `tiercast edit`; while the server is offline, "
-                "use `tiercast maintenance SERVER --until 2h`"
+                "to empty a server, move its roles to another server in the document with `tiercast edit`; while the "
+                "server is offline, use `tiercast maintenance SERVER --until 2h`"
             ),
         ),
         (
@@ -121,9 +121,9 @@ def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> N
     cli = terminal.Terminal(tmp_path)
     cli.system.answers[base.Verb.STATUS] = PermissionError(13, "Permission denied", "/etc/shadow")
     done = cli.run("status")
-    assert (
-        done.stderr
-        == "error: /etc/shadow: permission denied\n  hint: run the command as a user who has access, or choose another path\n"
+    assert done.stderr == (
+        "error: /etc/shadow: permission denied\n  hint: run the command as a user who has access, "
+        "or choose another path\n"
     )
     assert done.exit == 9
 
@@ -213,7 +213,5 @@ def test_no_sentence_of_ours_ends_with_a_full_stop() -> None:
         ("`tiercast servers` names all", "server expel --dir a", "`tiercast servers` names all"),
     ],
 )
-def test_a_hint_names_the_directory_of_the_addressed_server(
-    hint: str, words: str, expected_text: str
-) -> None:
+def test_a_hint_names_the_directory_of_the_addressed_server(hint: str, words: str, expected_text: str) -> None:
     assert usage_hints.add_dir_option(hint, words.split()) == expected_text

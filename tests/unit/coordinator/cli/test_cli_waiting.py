@@ -222,9 +222,7 @@ def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(cli):
     ],
     ids=["stored", "older coordinator", "waits with the previous revision", "failed"],
 )
-def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revision(
-    cli, numbers, code, closing
-):
+def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revision(cli, numbers, code, closing):
     cli.system.answers[ROLLOUT] = [msgspec.structs.replace(RUNNING, waiting_for_window=2, **numbers)]
     done = applied(cli, "--wait", "scheduled", "--timeout", "5s")
     assert (done.exit, done.out.startswith(closing)) == (code, True)
@@ -234,15 +232,11 @@ def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revisi
 def test_an_unfinished_staged_rollout_is_not_converged(cli, state, code):
     canaries = base.NextRevision(names.Version(1, 43), state, "converged", 1, 1, 1)
     cli.system.answers |= {
-        base.Verb.STATUS: msgspec.structs.replace(
-            fake_mic.STATUS, rollout=fake_mic.rollout(), next_revision=canaries
-        ),
+        base.Verb.STATUS: msgspec.structs.replace(fake_mic.STATUS, rollout=fake_mic.rollout(), next_revision=canaries),
         base.Verb.STAGES: msgspec.structs.replace(fake_mic_holds.STAGED, state=state),
         ROLLOUT: fake_mic.rollout(),
     }
-    assert [cli.run(*words, "--exit-code").exit for words in (["status"], ["rollout", "status"])] == [
-        code
-    ] * 2
+    assert [cli.run(*words, "--exit-code").exit for words in (["status"], ["rollout", "status"])] == [code] * 2
 
 
 @pytest.mark.parametrize(

@@ -187,9 +187,7 @@ def test_a_document_is_written_so_that_it_reads_the_same() -> None:
             assert model.canonical(read.document) == model.canonical(document)
 
 
-WORDS = strategies.text(
-    strategies.characters(blacklist_categories=["Cs"]), max_size=30
-) | strategies.sampled_from(
+WORDS = strategies.text(strategies.characters(blacklist_categories=["Cs"]), max_size=30) | strategies.sampled_from(
     [
         "no",
         "NO",
@@ -213,9 +211,7 @@ WORDS = strategies.text(
 
 
 @hypothesis.given(
-    strategies.dictionaries(
-        WORDS.filter(bool), WORDS | strategies.integers(-9, 9) | strategies.booleans(), max_size=4
-    )
+    strategies.dictionaries(WORDS.filter(bool), WORDS | strategies.integers(-9, 9) | strategies.booleans(), max_size=4)
 )
 def test_no_text_of_a_parameter_changes_its_meaning_when_written(params: dict[str, Any]) -> None:
     document = builders.modify(lambda plain: plain["roles"]["web1"].update(params=params))
@@ -252,9 +248,7 @@ def test_completion_is_a_script_of_the_shell(folder: pathlib.Path) -> None:
     assert "_TIERCAST_COMPLETE" in terminal.Terminal(folder).run("completion", "bash").out
 
 
-@pytest.mark.parametrize(
-    "server", ["http://a:1", "https://", "ftp://a", "https://a:99999", "https://a/path", ""]
-)
+@pytest.mark.parametrize("server", ["http://a:1", "https://", "ftp://a", "https://a:99999", "https://a/path", ""])
 def test_an_address_that_is_off_is_refused_before_anything_is_sent(server: str) -> None:
     with pytest.raises(errors.UsageError):
         https.HttpsClient(contexts.Context(server, "PEM"))
@@ -285,9 +279,7 @@ def test_no_two_options_of_a_command_have_one_name() -> None:
 
 
 @pytest.mark.parametrize("command", ["nodes", "roles"])
-def test_the_addressed_system_is_not_confused_with_the_selected_server(
-    command: str, cli: terminal.Terminal
-) -> None:
+def test_the_addressed_system_is_not_confused_with_the_selected_server(command: str, cli: terminal.Terminal) -> None:
     cli.run(command, "--server", "https://a:1,https://b:2", "--on", "n1")
     assert cli.connected[-1].servers == ("https://a:1", "https://b:2")
     assert cli.system.requests[-1][1].server == "n1"

@@ -68,14 +68,17 @@ def test_the_document_says_where_that_instance_is() -> None:
     ("section", "name", "edit", "changes"),
     [
         ("servers", "n2", {"interfaces": {"lan": "10.2.0.99"}}, [("{address:redis1}", "10.2.0.12", "10.2.0.99")]),
-        ("servers", "n2", {"labels": {public_addresses.LABEL: "db.example"}}, [("{address:redis1}", "10.2.0.12", "db.example")]),
+        (
+            "servers",
+            "n2",
+            {"labels": {public_addresses.LABEL: "db.example"}},
+            [("{address:redis1}", "10.2.0.12", "db.example")],
+        ),
         ("roles", "redis2", {"params": {**REDIS, "ready": {"tcp": 7000}}}, [("{port:redis1}", "6380", "7000")]),
         ("roles", "redis2", {"params": {**REDIS, "ready": {"tcp": 6380}}}, []),
     ],
-)  # fmt: skip
-def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_instance(
-    section, name, edit, changes
-):
+)
+def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_instance(section, name, edit, changes):
     plain = builders.written(document())
     plain[section][name] |= edit
     old, new = map(expansion.expand, (document(), builders.document(**plain)))
@@ -91,9 +94,7 @@ def test_the_instances_refer_to_each_other_as_they_are_written() -> None:
 
 
 def test_only_servers_with_such_programs_are_notified() -> None:
-    assert active_references.by_server(expansion.expand(document())) == {
-        "c1": {"group:cache", "redis1", "web1"}
-    }
+    assert active_references.by_server(expansion.expand(document())) == {"c1": {"group:cache", "redis1", "web1"}}
 
 
 def test_a_server_stores_the_notice_and_uses_the_document_if_that_is_damaged(

@@ -17,9 +17,7 @@ CHANGES = {
 BASE, OTHER = documents.compiled(), documents.compiled(*CHANGES.values())
 
 
-@pytest.mark.parametrize(
-    "chosen", [one for size in range(5) for one in itertools.combinations(CHANGES, size)]
-)
+@pytest.mark.parametrize("chosen", [one for size in range(5) for one in itertools.combinations(CHANGES, size)])
 def test_a_combination_equals_the_compilation_of_the_combined_sources(chosen):
     wanted = set(chosen) - {"shared"}
     result = application_parts.merge_applications(BASE, OTHER, wanted, with_shared="shared" in chosen)

@@ -15,7 +15,10 @@ SHOP = "  # The shop team\n  shop:\n    variables: {version: 1.10}  # not 1.1\n\
 SIGNS = "  signs:\n    variables: {version: 1}\n"
 TAIL = "\n# The branches\nsites: {}\n"
 BASE = HEAD + SHOP + SIGNS + TAIL
-NEW = "  # The signs team\n  signs:\n    variables:\n      version: 2.50  # new\n      text: |\n        # a\n\n        b\n"
+NEW = (
+    "  # The signs team\n  signs:\n    variables:\n      version: 2.50  # new\n      text: |\n        "
+    "# a\n\n        b\n"
+)
 NEW_JSON = '{"applications": {"signs": {"variables": {"version": 2.50, "text": "# a\\n\\nb\\n"}}}}'
 
 
@@ -38,9 +41,7 @@ def test_a_section_is_replaced_added_and_removed_with_the_comments_of_both_docum
 BASES = {
     "block": files(BASE),
     "windows": files("\ufeff" + BASE.replace("\n", "\r\n")),
-    "json": files(
-        '{"schema": "tiercast/2", "applications": {"shop": {"variables": {"a": 1.10}}, "signs": {}}}'
-    ),
+    "json": files('{"schema": "tiercast/2", "applications": {"shop": {"variables": {"a": 1.10}}, "signs": {}}}'),
     "flow": files("schema: tiercast/2\napplications: {shop: {},\n  signs: {}}\nsites: {}"),
     "flow on its own lines": files("applications: {\n  shop: {},\n  signs: {}\n}\n"),
     "without the key": files("schema: tiercast/2\n...\n"),
@@ -73,9 +74,7 @@ def test_only_the_wanted_section_changes_in_any_layout(base):
         result = application_sections.with_sections(base, other, ["signs"])
         assert "signs" not in application_sections.changed_applications(result, other)
         assert application_sections.changed_applications(result, base) <= {"signs"}
-        assert ("signs" in application_sections.declared_applications(result)) == (
-            other is not OTHERS["absent"]
-        )
+        assert ("signs" in application_sections.declared_applications(result)) == (other is not OTHERS["absent"])
 
 
 def test_a_section_in_flow_style_costs_no_comment_outside_the_applications():
@@ -111,9 +110,7 @@ def test_unreadable_text_is_rejected_with_its_file_and_line(text):
 
 
 def read(texts):
-    return reading.check(
-        [reading.Source(name, text.encode()) for name, text in texts], source_documents.CATALOGUE
-    )
+    return reading.check([reading.Source(name, text.encode()) for name, text in texts], source_documents.CATALOGUE)
 
 
 def test_the_flat_form_of_a_revision_can_be_either_document():
@@ -130,8 +127,6 @@ def test_an_error_in_an_exchanged_section_points_into_the_uploaded_file():
     signs = json.dumps(whole["applications"]["signs"]["templates"])
     other = (("signs.yaml", f"applications:\n signs:\n  templates: {signs}\n"),)
     combined = application_sections.with_sections(base, other, ["signs"])
-    (finding,) = application_sections.relocate_findings(
-        read(combined).findings, combined, base, other, ["signs"]
-    )
+    (finding,) = application_sections.relocate_findings(read(combined).findings, combined, base, other, ["signs"])
     assert (finding.file, finding.line) == ("signs.yaml", 3)
     assert other[0][1].split("\n")[2][finding.column - 1 :].startswith("{var:banner}")

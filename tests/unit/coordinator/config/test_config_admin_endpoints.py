@@ -152,9 +152,7 @@ STAYS = {
 
 
 @pytest.mark.parametrize(("before", "change", "world"), STAYS.values(), ids=STAYS)
-def test_the_rule_is_silent_if_an_admin_endpoint_remains(
-    before: Change, change: Change, world: dict[str, Any]
-) -> None:
+def test_the_rule_is_silent_if_an_admin_endpoint_remains(before: Change, change: Change, world: dict[str, Any]) -> None:
     assert not refusals(plan(document(before), document(before, change), **world))
 
 
@@ -171,12 +169,8 @@ def test_the_one_by_which_a_request_came_answers_whatever_is_known_of_its_server
 def test_a_caller_cannot_remove_the_admin_endpoint_in_use() -> None:
     made = plan(document(second), document(second, removed), entry=by(C1, "ws1"))
     (found,) = refusals(made)
-    assert found.message.startswith(
-        "this request came through ws1 at https://10.1.0.11:8443, which would be removed"
-    )
-    assert found.steps == (
-        "send the request through an endpoint that remains: --server https://10.1.0.12:8443",
-    )
+    assert found.message.startswith("this request came through ws1 at https://10.1.0.11:8443, which would be removed")
+    assert found.steps == ("send the request through an endpoint that remains: --server https://10.1.0.12:8443",)
 
 
 def test_an_override_and_a_local_caller_get_a_warning() -> None:
@@ -192,9 +186,7 @@ def test_an_admin_endpoint_of_an_older_live_document_does_not_count() -> None:
         transition.DocumentInUse(names.Version(1, 2), document(second, removed), frozenset({C1})),
         transition.DocumentInUse(names.Version(1, 1), document(), frozenset({N1})),
     ]
-    assert not refusals(
-        transition.plan(live, document(second, removed, north(admin=True)), builders.CATALOGUE)
-    )
+    assert not refusals(transition.plan(live, document(second, removed, north(admin=True)), builders.CATALOGUE))
 
 
 def test_the_plan_tells_the_steps() -> None:
@@ -206,10 +198,11 @@ GOLDEN = """\
 refused D12: every working admin endpoint would be removed (ws1 at https://10.1.0.11:8443) \
 before a new endpoint has been tested (ws1 at https://10.1.0.11:9443)
   1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for a migration
-"""
+"""  # noqa: E501 verbatim text
 
 KINDS = st.fixed_dictionaries(
-    {}, optional={name: st.tuples(st.sampled_from(["c1", "c2", "n1"]), st.integers(1, 3), st.booleans()) for name in ("w1", "w2", "w3")}
+    {}, optional={name: st.tuples(st.sampled_from(["c1", "c2", "n1"]), st.integers(1, 3),
+    st.booleans()) for name in ("w1", "w2", "w3")}
 )  # fmt: skip
 
 

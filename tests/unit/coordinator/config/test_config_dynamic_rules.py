@@ -46,9 +46,7 @@ def base(change: Change = nothing) -> model.Document:
 def plan(change: Change, **world: Any) -> transition.Plan:
     """From the base to the base after a change."""
     live = [
-        transition.DocumentInUse(
-            names.Version(1, 1), base(), frozenset({C1, C2, N1, N2}), world.pop("attached", {})
-        )
+        transition.DocumentInUse(names.Version(1, 1), base(), frozenset({C1, C2, N1, N2}), world.pop("attached", {}))
     ]
     return transition.plan(live, base(change), builders.CATALOGUE, **{"today": TODAY, **world})
 
@@ -159,9 +157,7 @@ DIRECT: list[tuple[str, Change, dict[str, Any]]] = [
     ("D3", lambda plain: plain["servers"]["n1"].update(control="lan"), {}),
     (
         "D3",
-        lambda plain: plain["servers"]["n1"].update(
-            control="lan", interfaces={"lan": "10.2.0.11", "w": "10.9.0.1"}
-        ),
+        lambda plain: plain["servers"]["n1"].update(control="lan", interfaces={"lan": "10.2.0.11", "w": "10.9.0.1"}),
         {},
     ),
     ("D4", move("web1", "north.n1", "north.n2"), {}),
@@ -225,9 +221,7 @@ def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
 
 
 def test_a_server_removed_while_away_may_still_run_what_moved_from_it() -> None:
-    active = base(
-        both(move("g1", "north.n2", "north.n1"), lambda plain: plain["structure"]["north"].pop("n2"))
-    )
+    active = base(both(move("g1", "north.n2", "north.n1"), lambda plain: plain["structure"]["north"].pop("n2")))
     newest = transition.DocumentInUse(names.Version(1, 2), active, frozenset({C1, C2, N1}))
     older = transition.DocumentInUse(names.Version(1, 1), base(), frozenset({N2}))
     target = base(
@@ -294,9 +288,7 @@ def test_an_override_on_its_last_day_counts() -> None:
 
 
 def test_absent_servers_are_named_and_catch_up_where_something_they_know_answers() -> None:
-    made = plan(
-        lambda plain: plain["roles"]["g1"]["params"].update(greeting="hi"), absent=frozenset({N1, N2})
-    )
+    made = plan(lambda plain: plain["roles"]["g1"]["params"].update(greeting="hi"), absent=frozenset({N1, N2}))
     assert made.verdict == "direct"
     assert [(one.name, one.outcome) for one in made.absent] == [
         ("n1", "will catch up"),
@@ -378,9 +370,7 @@ def test_from_the_basic_document_to_two_sites_is_direct_and_restarts_no_mic() ->
         ),
     ],
 )
-def test_the_difference_says_what_each_role_meets_with_and_why(
-    change: Change, action: str, paths: list[str]
-) -> None:
+def test_the_difference_says_what_each_role_meets_with_and_why(change: Change, action: str, paths: list[str]) -> None:
     made = diff.difference(base(), base(change), builders.CATALOGUE)
     assert [(one.role, one.action) for one in made.roles] == [("g1", action)]
     assert [one.path for one in made.roles[0].changes] == paths
@@ -414,16 +404,12 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
     assert "refused D3: the address of n1 (lan) would change from 10.2.0.11 to 10.2.0.99" in text
     assert f"  2. {change_rules.IN_STEPS[0]}" in text
     assert (
-        "warning D10: g1 would move from n2 to n1; it may run twice, once on each server, until n2 reconnects"
-        in text
+        "warning D10: g1 would move from n2 to n1; it may run twice, once on each server, until n2 reconnects" in text
     )
     assert "offline n2: will catch up" in text
     assert "move    g1 on n2 -> n1 (north)" in text
     assert "restart ws1 on c1 (central): params.admin none -> true" in text
-    assert (
-        text.splitlines()[-1]
-        == "refused: 0 to start, 0 to stop, 0 to reload, 4 to restart, 1 to move, 3 unchanged"
-    )
+    assert text.splitlines()[-1] == "refused: 0 to start, 0 to stop, 0 to reload, 4 to restart, 1 to move, 3 unchanged"
 
 
 def test_a_large_plan_is_shortened_unless_all_is_requested() -> None:
@@ -447,9 +433,7 @@ def test_a_parameter_that_a_linked_program_cannot_read_is_refused_where_its_role
         plain["roles"]["p1"] = {"type": "process", "params": {"command": ["a"], "check": ["a", "-t"]}}
         plain["structure"]["north"]["n1"].append("p1")
 
-    (refusal,) = plan(
-        checked, older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)}
-    ).refusals
+    (refusal,) = plan(checked, older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)}).refusals
     assert refusal.rule == "D13"
     assert (
         "the parameter check of roles of type process cannot be read by the older version of Tiercast on n1"

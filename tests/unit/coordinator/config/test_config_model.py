@@ -17,9 +17,7 @@ def test_the_canonical_form_is_stable_under_key_order() -> None:
 
 
 def test_the_canonical_form_is_sorted_and_without_defaults() -> None:
-    body = model.canonical(
-        builders.document(sites={"s": {"type": "master", "description": "", "labels": {}}})
-    )
+    body = model.canonical(builders.document(sites={"s": {"type": "master", "description": "", "labels": {}}}))
     plain = json.loads(body)
     assert list(plain) == sorted(plain)
     assert plain["sites"] == {"s": {"type": "master"}}

@@ -26,9 +26,7 @@ def source(text: str | bytes, name: str = "a.yaml") -> reading.Source:
 
 
 def check(*texts: str | bytes) -> reading.Reading:
-    return reading.check(
-        [source(text, f"{'abc'[index]}.yaml") for index, text in enumerate(texts)], builders.CATALOGUE
-    )
+    return reading.check([source(text, f"{'abc'[index]}.yaml") for index, text in enumerate(texts)], builders.CATALOGUE)
 
 
 def findings_of(read: reading.Reading) -> list[tuple[str, int, int, str]]:
@@ -137,9 +135,7 @@ SHAPES: list[tuple[str, str, str, tuple[str, str, str]]] = [
 
 
 @pytest.mark.parametrize(("old", "new", "rule", "place"), SHAPES)
-def test_a_fault_is_shown_at_its_line_and_column(
-    old: str, new: str, rule: str, place: tuple[str, str, str]
-) -> None:
+def test_a_fault_is_shown_at_its_line_and_column(old: str, new: str, rule: str, place: tuple[str, str, str]) -> None:
     text = PLAIN.replace(old, new, 1)
     line_text, part, reported = place
     line = next(number for number, one in enumerate(text.splitlines(), 1) if one.strip() == line_text)
@@ -167,9 +163,7 @@ def test_missing_sections_have_the_rules_that_ask_for_them() -> None:
         "S02",
     ]
     text = PLAIN.replace("  master_domain: acme", "  {}")
-    assert [(one.rule, one.message) for one in check(text).findings] == [
-        ("S02", "the key 'master_domain' is missing")
-    ]
+    assert [(one.rule, one.message) for one in check(text).findings] == [("S02", "the key 'master_domain' is missing")]
 
 
 @pytest.mark.parametrize(
@@ -258,9 +252,9 @@ def test_several_files_are_joined_by_their_top_level_keys() -> None:
 def test_a_key_in_two_files_names_both_places() -> None:
     read = check(PLAIN, "sites:\n  south: {type: communication}\n  north: {type: communication}\n")
     (found,) = [one for one in read.findings if one.rule == "S00"]
-    line = PLAIN[: PLAIN.index("sites:\n")].count("\n") + PLAIN[PLAIN.index("sites:\n") :].split("  north:")[
-        0
-    ].count("\n")
+    line = PLAIN[: PLAIN.index("sites:\n")].count("\n") + PLAIN[PLAIN.index("sites:\n") :].split("  north:")[0].count(
+        "\n"
+    )
     assert (found.file, found.line, found.column) == ("b.yaml", 3, 3)
     assert found.message == f"sites.north is defined both here and in a.yaml:{line + 1}:3"
 

@@ -42,7 +42,5 @@ def test_a_type_from_elsewhere_adds_its_parameters() -> None:
         colour: str
 
     name = names.RoleTypeName("own")
-    made = schema.json_schema(
-        {name: role.RoleType(name, Own, builders.CATALOGUE[names.RoleTypeName("ws")].load)}
-    )
+    made = schema.json_schema({name: role.RoleType(name, Own, builders.CATALOGUE[names.RoleTypeName("ws")].load)})
     assert set(params_of(made, "Role", "own")["properties"]) == {"colour"}

@@ -169,11 +169,7 @@ BREAKING: list[tuple[str, str, Change]] = [
 
 @pytest.mark.parametrize(("rule", "path", "change"), BREAKING)
 def test_a_broken_rule_is_reported_at_its_path(rule: str, path: str, change: Change) -> None:
-    errors = [
-        (one.rule, findings.format_path(one.path))
-        for one in validate_change(change)
-        if one.severity == "error"
-    ]
+    errors = [(one.rule, findings.format_path(one.path)) for one in validate_change(change) if one.severity == "error"]
     assert (rule, path) in errors
 
 
@@ -202,9 +198,7 @@ PASSING: list[tuple[str, Change]] = [
     ),
     (
         "S08",
-        many(
-            put("servers.n1.paths", {"data": "/d"}), put("roles.web1.params.command", ["alias://paths/data"])
-        ),
+        many(put("servers.n1.paths", {"data": "/d"}), put("roles.web1.params.command", ["alias://paths/data"])),
     ),
     ("S08", many(put("templates.t", web()), put("roles.web1", {"like": "t", "type": "process"}))),
     (
@@ -266,9 +260,7 @@ def test_only_the_name_of_a_disabled_role_is_validated() -> None:
 )
 def test_what_is_written_and_does_nothing_is_a_warning(path: str, change: Change) -> None:
     found = validate_change(change)
-    assert [(one.rule, one.severity, findings.format_path(one.path)) for one in found] == [
-        ("S06", "warning", path)
-    ]
+    assert [(one.rule, one.severity, findings.format_path(one.path)) for one in found] == [("S06", "warning", path)]
 
 
 def test_a_type_unknown_here_is_a_warning_for_a_server_may_know_it() -> None:
@@ -279,13 +271,11 @@ def test_a_type_unknown_here_is_a_warning_for_a_server_may_know_it() -> None:
 
 def test_a_prefix_in_the_keys_of_a_role_that_matches_nothing_is_a_warning() -> None:
     keys = put("keys", {"publish": ["flags/{site}/"], "outbox": ["sales/{server}/"]})
-    till = role(
-        "till", "north.n1", type="job", params={"keys": ["flags/", "sale/", "sales/n1/", "flags/south/"]}
-    )
+    till = role("till", "north.n1", type="job", params={"keys": ["flags/", "sale/", "sales/n1/", "flags/south/"]})
     found = validate_change(many(put("schema", model.SOURCE_SCHEMA), keys, till))
-    assert [
-        (one.rule, one.severity, findings.format_path(one.path)) for one in found if "keys" in one.path
-    ] == [("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)]
+    assert [(one.rule, one.severity, findings.format_path(one.path)) for one in found if "keys" in one.path] == [
+        ("S18", "warning", f"roles.till.params.keys[{index}]") for index in (1, 3)
+    ]
 
 
 def test_a_site_of_mic_alone_needs_no_ic() -> None:
@@ -308,8 +298,7 @@ def test_params_nested_as_deep_as_allowed_pass_and_one_level_more_does_not() -> 
 
     def rules(levels: int) -> set[str]:
         return {
-            one.rule
-            for one in validate_change(role("r", "north.n1", type="elsewhere", params={"a": nested(levels)}))
+            one.rule for one in validate_change(role("r", "north.n1", type="elsewhere", params={"a": nested(levels)}))
         }
 
     assert "S19" not in rules(below_params)
@@ -351,9 +340,7 @@ def test_an_error_in_a_template_is_reported_once() -> None:
 def test_findings_are_bounded_and_errors_go_before_warnings() -> None:
     def change(plain: Any) -> None:
         for number in range(500):
-            plain["servers"][f"w{number}"] = {
-                "interfaces": {"lan": f"10.9.{number // 250}.{number % 250 + 1}"}
-            }
+            plain["servers"][f"w{number}"] = {"interfaces": {"lan": f"10.9.{number // 250}.{number % 250 + 1}"}}
         plain["structure"]["north"]["n1"] += [f"r{number}" for number in range(150)]
 
     found = validate_change(change)
@@ -390,9 +377,7 @@ def least_s(document: model.Document, enough_s: float) -> float:
 def test_the_order_of_keys_does_not_change_the_findings() -> None:
     document = builders.modify(many(put("structure.nort", {}), put("roles.web1.params.comand", 1)))
     turned = model.decode(model.canonical(document))
-    assert validation.validate(turned, builders.CATALOGUE) == validation.validate(
-        document, builders.CATALOGUE
-    )
+    assert validation.validate(turned, builders.CATALOGUE) == validation.validate(document, builders.CATALOGUE)
 
 
 @pytest.mark.parametrize(
@@ -422,9 +407,7 @@ def test_no_text_of_a_document_is_longer_than_what_is_carried(part: Any, path: t
 
 def test_a_null_parameter_that_removes_nothing_is_reported() -> None:
     document = builders.document(
-        templates={
-            "web": {"type": "process", "params": {"command": ["x"], "environment": {"A": "1", "T": None}}}
-        },
+        templates={"web": {"type": "process", "params": {"command": ["x"], "environment": {"A": "1", "T": None}}}},
         roles={
             **builders.PLAIN["roles"],
             "web1": {"like": "web", "params": {"environment": {"A": None, "B": None}}},

@@ -91,9 +91,7 @@ def test_lines_that_appear_identical_are_distinguished(old: str, new: str) -> No
     assert all(line.isprintable() for line in shown)
 
 
-@pytest.mark.parametrize(
-    ("old", "new"), [(["ab\nc"], ["ab", "c"]), ([1], ["1"]), ({"a": "b\nc"}, "a:\n  b\n  c")]
-)
+@pytest.mark.parametrize(("old", "new"), [(["ab\nc"], ["ab", "c"]), ([1], ["1"]), ({"a": "b\nc"}, "a:\n  b\n  c")])
 def test_values_that_read_alike_are_compared_as_json(old: Any, new: Any) -> None:
     assert text_changes.differing_lines(old, new)
 

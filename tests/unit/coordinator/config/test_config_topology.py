@@ -91,16 +91,12 @@ def test_an_ic_finds_mic_and_serves_its_site() -> None:
         ("mic", "c1", "mic1")
     ]
     assert topology.site_of_ic(made, N1) == "north"
-    assert (
-        topology.site_of_ic(expanded(lambda plain: plain["roles"]["icn1"].update(enabled=False)), N1) is None
-    )
+    assert topology.site_of_ic(expanded(lambda plain: plain["roles"]["icn1"].update(enabled=False)), N1) is None
 
 
 def test_a_place_names_site_and_control_address() -> None:
     document = builders.modify(
-        lambda plain: plain["servers"].update(
-            n1={"interfaces": {"a": "10.2.0.1", "b": "10.2.0.2"}, "control": "b"}
-        )
+        lambda plain: plain["servers"].update(n1={"interfaces": {"a": "10.2.0.1", "b": "10.2.0.2"}, "control": "b"})
     )
     place = topology.placement_of(document, N1)
     assert place is not None

@@ -32,16 +32,12 @@ def test_only_the_entries_that_must_change_are_written_anew():
 
 def test_both_sides_can_add_the_same_map_in_any_yaml_document():
     head = "schema: tiercast/2\n---\n# Shops\nroles:\n  shop:\n    like: shop\n"
-    merged = merge(
-        head, f"{head}    labels:\n      ring: 1.10\n", f"{head}    labels:\n      team: till  # ours\n"
-    )
+    merged = merge(head, f"{head}    labels:\n      ring: 1.10\n", f"{head}    labels:\n      team: till  # ours\n")
     assert merged == f"{head}    labels:\n      team: till  # ours\n      ring: 1.10\n"
 
 
 def test_a_json_file_stays_json():
-    merged = merge(
-        '{"labels": {"a": 1}}', '{"labels": {"a": 1.10}}', '{"roles": {}, "labels": {"b": 2, "a": 1}}'
-    )
+    merged = merge('{"labels": {"a": 1}}', '{"labels": {"a": 1.10}}', '{"roles": {}, "labels": {"b": 2, "a": 1}}')
     assert json.loads(merged, parse_float=str) == {"roles": {}, "labels": {"b": 2, "a": "1.10"}}
 
 
@@ -58,17 +54,13 @@ def test_a_value_that_both_sides_change_is_a_conflict(one):
 def test_the_comments_of_a_rewritten_entry_move_above_it():
     head, tail = "# Chain\nstructure:\n  north:\n", "    b: ['no # comment']\n"
     roles = f"{head}    a:\n      # the relay\n      - ic\n{{}}{tail}".format
-    merged = merge(
-        roles("      - shop  # tills\n"), roles(""), roles("      - shop  # old\n      - sign  # Zoë\n")
-    )
+    merged = merge(roles("      - shop  # tills\n"), roles(""), roles("      - shop  # old\n      - sign  # Zoë\n"))
     assert merged == f"{head}    # the relay\n    # old\n    # Zoë\n    a: [ic, sign]\n{tail}"
 
 
 def test_a_comment_survives_in_an_entry_that_only_one_side_has_added():
     head = "roles:\n  shop:\n    like: shop\n    labels:\n"
-    merged = merge(
-        head.removesuffix("    labels:\n"), f"{head}      ring: 1  # pilot\n", f"{head}      team: till\n"
-    )
+    merged = merge(head.removesuffix("    labels:\n"), f"{head}      ring: 1  # pilot\n", f"{head}      team: till\n")
     assert merged == f"{head}      team: till\n      # pilot\n      ring: 1\n"
 
 

@@ -43,9 +43,7 @@ def after(active, *changes, older=()):
     assert result.valid, result.findings
     if active is None:
         return result.document
-    return identities.carry_over_identities(
-        expansion.expand(active), expansion.expand(result.document), older
-    )
+    return identities.carry_over_identities(expansion.expand(active), expansion.expand(result.document), older)
 
 
 def plan(active, target, *held, instances=None, older=()):
@@ -83,9 +81,7 @@ def test_sites_that_share_their_addresses_must_state_their_former_names():
     renamed = (private, site("b001", "east"), site("b002", "west"))
     (refusal, *_) = [one for one in plan(active, after(active, *renamed)).refusals if one.rule == "D15"]
     assert "former: [b001]" in refusal.steps[0]
-    stated = after(
-        active, private, site("b001", "east", former=["b002"]), site("b002", "west", former=["b001"])
-    )
+    stated = after(active, private, site("b001", "east", former=["b002"]), site("b002", "west", former=["b001"]))
     assert (identity(stated, "east-pg"), rules(active, stated)) == ("b002-pg", [])
 
 
@@ -104,13 +100,9 @@ def test_the_plan_of_a_rename_neither_removes_nor_stops_anything():
 def test_a_removed_instance_and_its_group_are_still_shown_under_their_last_names():
     active = after(None, GROUP)
     renamed = after(active, GROUP, site("b001", "harbour"))
-    alone = after(
-        renamed, GROUP, site("b001", "harbour", roles={"pg2": None}, structure={"a": ["ic", "shop1"]})
-    )
+    alone = after(renamed, GROUP, site("b001", "harbour", roles={"pg2": None}, structure={"a": ["ic", "shop1"]}))
     assert naming.Names.from_revision(expansion.expand(alone)).set("group:b001-db") == "group:harbour-db"
-    known = naming.Names.from_revision(
-        expansion.expand(alone), naming.Names.from_revision(expansion.expand(renamed))
-    )
+    known = naming.Names.from_revision(expansion.expand(alone), naming.Names.from_revision(expansion.expand(renamed)))
     assert known.roles["b001-pg2"] == "harbour-pg2"
     assert naming.Names.from_revision(expansion.expand(active), known) == naming.Names()
 
@@ -128,7 +120,14 @@ def test_a_role_that_only_changes_its_name_keeps_its_data_and_its_old_name_is_fr
     assert rules(renamed, active) == []
     text = rendering.render_plan_with_omissions(plan(active, renamed), full=True).text
     assert "renamed from b001-pg; it keeps its data in state/b001-pg/" in text
-    both = {"site_templates": {"branch": {"roles": {"sales": {"like": "pg"}}, "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]}}}}  # fmt: skip
+    both = {
+        "site_templates": {
+            "branch": {
+                "roles": {"sales": {"like": "pg"}},
+                "structure": {"a": ["ic", "shop1", "pg"], "b": ["shop2", "sales"]},
+            }
+        }
+    }
     target = after(renamed, SHOP_ALONE, both)
     assert (identity(target, "b001-sales"), identity(target, "b001-pg")) == ("b001-pg", "b001-pg-2")
 
@@ -157,16 +156,12 @@ def test_a_role_that_stops_being_stateful_gets_a_warning_and_keeps_its_data_in_a
     ],
     ids=["ambiguous", "stated", "given up", "elsewhere", "renamed and moved", "shared", "removed"],
 )
-def test_a_role_takes_the_place_of_another_only_if_the_document_says_what_becomes_of_the_data(
-    change, expected
-):
+def test_a_role_takes_the_place_of_another_only_if_the_document_says_what_becomes_of_the_data(change, expected):
     active = after(None, SHOP_ALONE)
     assert rules(active, after(active, SHOP_ALONE, change)) == expected
 
 
-@pytest.mark.parametrize(
-    "params", [{"directory": "/srv/{site}"}, {"command": ["postgres", "-D", "{state}/{role}"]}]
-)
+@pytest.mark.parametrize("params", [{"directory": "/srv/{site}"}, {"command": ["postgres", "-D", "{state}/{role}"]}])
 def test_a_rename_is_rejected_if_it_changes_a_path(params):
     path = {"templates": {"pg": {"params": params}}}
     active = after(None, path)
@@ -221,34 +216,25 @@ def test_the_undoing_of_a_standby_needs_servers_that_hand_over_unless_the_remain
     active_on, older, expected
 ):
     instances = {(f"b001-{active_on}", {"a": "b001-pg2", "b": "b001-pg"}[active_on]): "active"}
-    assert (
-        rules(after(None, ONE_SITE, GROUP), after(None, ONE_SITE), instances=instances, older=older)
-        == expected
-    )
+    assert rules(after(None, ONE_SITE, GROUP), after(None, ONE_SITE), instances=instances, older=older) == expected
 
 
 @pytest.mark.parametrize("change", [role(server="a"), role("pg", server="a")], ids=["replaced", "moved"])
 def test_both_servers_see_the_risk_in_a_restored_revision_that_has_the_database_elsewhere(change):
     now, restored = (expansion.expand(after(None, ONE_SITE, SHOP_ALONE, *one)) for one in ([change], []))
     at_risk = [
-        server
-        for server in now.by_server
-        if data_sets.describe_data_risk_on(names.ServerName(server), now, restored)
+        server for server in now.by_server if data_sets.describe_data_risk_on(names.ServerName(server), now, restored)
     ]
     assert sorted(at_risk) == ["b001-a", "b001-b"]
 
 
 def test_only_the_secrets_that_are_named_after_the_site_follow_its_rename():
     def secrets(other):
-        return {
-            "templates": {"pg": {"params": {"secrets": {"a": {"from": "db/{site}"}, "b": {"from": other}}}}}
-        }
+        return {"templates": {"pg": {"params": {"secrets": {"a": {"from": "db/{site}"}, "b": {"from": other}}}}}}
 
     active = after(None, secrets("old"))
     target = after(active, secrets("new"), site("b001", "harbour"))
-    assert list(identities.renamed_secrets(*map(expansion.expand, (active, target)))) == [
-        ("db/b001", "db/harbour")
-    ]
+    assert list(identities.renamed_secrets(*map(expansion.expand, (active, target)))) == [("db/b001", "db/harbour")]
 
 
 @pytest.mark.parametrize(

@@ -108,22 +108,20 @@ def test_a_revision_of_several_files_is_shown_as_one_document(tmp_path: pathlib.
     assert (again.exit, json.loads(again.out)) == (0, system())
 
 
-# --- folders ------------------------------------------------------------------------------------------------------------
+# --- folders ----------------------------------------------------------------------------------------------------------
 
 
 def folder(place: pathlib.Path) -> pathlib.Path:
-    """A section in each file, under every name that a document may have, one behind a link; and what others leave there."""
+    """A section in each file, under every name that a document may have, one behind a link; and what others leave
+    there.
+    """
     names = ("a.yaml", "b.yml", "c.YAML", "d.Json", "behind/e.yaml", "behind/deep/f.yaml")
     conf = place / "conf"
     for name, section in zip(names, PARTS, strict=True):
         path = place / ("elsewhere" if "/" in name else "conf") / name.removeprefix("behind/")
         path.parent.mkdir(parents=True, exist_ok=True)
         head = "schema: tiercast/1\n" if name == "a.yaml" else ""
-        text = (
-            json.dumps({section: system()[section]})
-            if "Json" in name
-            else as_yaml({section: system()[section]})
-        )
+        text = json.dumps({section: system()[section]}) if "Json" in name else as_yaml({section: system()[section]})
         path.write_text(head + text, encoding="utf-8")
     (conf / "behind").symlink_to("../elsewhere")
     (place / "elsewhere" / "back").symlink_to("../conf")  # and so on for ever
@@ -165,9 +163,7 @@ def test_a_configmap_is_read_once(tmp_path: pathlib.Path) -> None:
     (tmp_path / "..data").symlink_to("..2026")
     (tmp_path / "site.yaml").symlink_to("..data/site.yaml")
     (tmp_path / "same.yaml").symlink_to("site.yaml")
-    assert [one.data for one in reading.files([str(tmp_path), str(tmp_path / "site.yaml")], lambda: b"")] == [
-        b"a: 1"
-    ]
+    assert [one.data for one in reading.files([str(tmp_path), str(tmp_path / "site.yaml")], lambda: b"")] == [b"a: 1"]
 
 
 def test_a_document_that_leads_nowhere_is_named(tmp_path: pathlib.Path) -> None:

@@ -10,18 +10,14 @@ from coordinator.config.migration import kinds, steps
 from tests.support.source_documents import CATALOGUE, check, check_text, compiled, shop
 
 BRANCHES = {
-    "site_templates": {
-        "branch": {"network": "private", "servers": {"a": "192.168.1.11", "b": "192.168.1.12"}}
-    },
+    "site_templates": {"branch": {"network": "private", "servers": {"a": "192.168.1.11", "b": "192.168.1.12"}}},
     "sites": {f"b{number:03}": {"like": "branch", "servers": None} for number in range(1, 21)},
 }
 OLD = compiled(BRANCHES)
 
 
 def plan(*changes, **state):
-    return transition.plan(
-        [transition.DocumentInUse(None, OLD)], compiled(BRANCHES, *changes), CATALOGUE, **state
-    )
+    return transition.plan([transition.DocumentInUse(None, OLD)], compiled(BRANCHES, *changes), CATALOGUE, **state)
 
 
 def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
@@ -43,15 +39,11 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
 def test_a_value_that_happens_to_contain_the_name_of_a_site_does_not_single_the_site_out(value):
     old, new = (compiled(BRANCHES, shop(environment={"RELEASE": one})) for one in ("none", value))
     text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
-    assert [line.partition(": params")[0] for line in text.splitlines()[:-1]] == [
-        "restart shop: 40 roles on 20 sites"
-    ]
+    assert [line.partition(": params")[0] for line in text.splitlines()[:-1]] == ["restart shop: 40 roles on 20 sites"]
 
 
 def test_a_change_of_a_file_is_shown_once_although_the_file_differs_by_site():
-    old, new = (
-        compiled(BRANCHES, shop(files={"a.conf": f"db {{address:pg}}\nsize {size}\n"})) for size in (1, 2)
-    )
+    old, new = (compiled(BRANCHES, shop(files={"a.conf": f"db {{address:pg}}\nsize {size}\n"})) for size in (1, 2))
     text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
     assert text.count("+size 2") == 1
     assert "shop: 40 roles on 20 sites: params.files.a.conf +1 -1" in text
@@ -101,9 +93,7 @@ def test_the_number_of_steps_for_new_addresses_does_not_grow_with_the_servers():
         document = check_text(chain_document.text(servers)).document
         roles = {name: role for name, role in document.roles.items() if role.type}
         structure = {
-            site: {
-                server: tuple(name for name in listed if name in roles) for server, listed in places.items()
-            }
+            site: {server: tuple(name for name in listed if name in roles) for server, listed in places.items()}
             for site, places in document.structure.items()
         }
         bare = msgspec.structs.replace(document, roles=roles, structure=structure)

@@ -54,8 +54,6 @@ def test_an_invalid_window_is_rejected_with_an_example(window):
 
 
 def test_the_periods_of_the_document_may_be_written_as_a_list():
-    repaired = repair.convert(
-        {**builders.PLAIN, "rollout": {"window": ["Sun 02:00-06:00", "Wed 23:00-01:00"]}}
-    )
+    repaired = repair.convert({**builders.PLAIN, "rollout": {"window": ["Sun 02:00-06:00", "Wed 23:00-01:00"]}})
     assert not repaired.faults
     assert repaired.document.rollout.window == "Sun 02:00-06:00, Wed 23:00-01:00"

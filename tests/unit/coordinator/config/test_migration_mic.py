@@ -44,9 +44,7 @@ def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.Obs
     return migration_steps.seen(*documents, members=servers, facts={mic.FACT: members})
 
 
-def plan_migration(
-    active: model.Document, goal: model.Document, members: str = "c1=10.1.0.11"
-) -> steps.MigrationPlan:
+def plan_migration(active: model.Document, goal: model.Document, members: str = "c1=10.1.0.11") -> steps.MigrationPlan:
     return steps.plan_migration(active, goal, seen(active, members=members))
 
 
@@ -69,9 +67,7 @@ def test_no_step_only_sorts_the_roles_of_a_server(first: str) -> None:
         plain["structure"]["central"]["c1"].sort(key=lambda role: role != first)
 
     active = dynamic_rules.base(sorted_so)
-    made = plan_migration(
-        active, dynamic_rules.base(dynamic_rules.both(sorted_so, CHANGES["another server"]))
-    )
+    made = plan_migration(active, dynamic_rules.base(dynamic_rules.both(sorted_so, CHANGES["another server"])))
     assert [bool(step.action) for step in made.steps] == [True, False]
 
 

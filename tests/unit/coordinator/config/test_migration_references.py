@@ -140,9 +140,7 @@ def test_removing_the_only_reachable_admin_endpoint_suggests_an_alternative_to_s
     )
     live = (transition.DocumentInUse(names.Version(1, 9), before),)
     away = frozenset({names.ServerName("c2")})
-    (refusal,) = steps.plan_migration(
-        before, goal, kinds.ObservedState(CATALOGUE, live, absent=away)
-    ).refusals
+    (refusal,) = steps.plan_migration(before, goal, kinds.ObservedState(CATALOGUE, live, absent=away)).refusals
     assert (refusal.rule, refusal.steps) == (
         "D12",
         ("place a role of type ws on a connected server, and apply", "then apply this document"),

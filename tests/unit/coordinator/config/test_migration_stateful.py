@@ -39,9 +39,7 @@ def document(on: str, *, servers: tuple[str, ...] = ("n1", "n2"), **params: Any)
 
 
 def seen(*documents: model.Document, facts: dict[str, str] | None = None) -> kinds.ObservedState:
-    live = [
-        transition.DocumentInUse(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)
-    ]
+    live = [transition.DocumentInUse(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)]
     return kinds.ObservedState(role_types.load(), tuple(live), today=dynamic_rules.TODAY, facts=facts or {})
 
 
@@ -83,9 +81,7 @@ def test_each_step_waits_for_what_the_instance_says() -> None:
         unheard = steps.next_step(made, goal, seen(made))
         assert isinstance(unheard, steps.Wait)
         assert unheard.gates[0].closed == "not yet"
-        assert isinstance(
-            steps.next_step(made, goal, seen(made, facts={"stateful.redis1@n2": good})), steps.Step
-        )
+        assert isinstance(steps.next_step(made, goal, seen(made, facts={"stateful.redis1@n2": good})), steps.Step)
 
 
 def test_a_step_that_waits_for_a_dead_server_says_what_to_do() -> None:
@@ -141,9 +137,7 @@ def group(**servers: str) -> model.Document:
     return builders.document(**plain)
 
 
-@pytest.mark.parametrize(
-    "goal", [{"r1": "n1", "r2": "n3"}, {"r1": "n3", "r2": "n2"}, {"r1": "n3", "r2": "n4"}]
-)
+@pytest.mark.parametrize("goal", [{"r1": "n1", "r2": "n3"}, {"r1": "n3", "r2": "n2"}, {"r1": "n3", "r2": "n4"}])
 def test_a_group_stays_one_set_while_its_roles_move(goal: dict[str, str]) -> None:
     old = group(r1="n1", r2="n2")
     migration_plan = steps.plan_migration(old, group(**goal), seen(old))
@@ -175,9 +169,7 @@ def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_th
 def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
     before: dict[str, str], after: dict[str, str], named: tuple[str, ...]
 ) -> None:
-    plan = transition.plan(
-        seen(group(**before)).live, group(**after), role_types.load(), today=dynamic_rules.TODAY
-    )
+    plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=dynamic_rules.TODAY)
     warnings = [one.message for one in plan.warnings if one.rule == "D15"]
     assert len(warnings) == bool(named)
     assert all(name in warnings[0] for name in named)

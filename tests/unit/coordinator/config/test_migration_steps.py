@@ -28,9 +28,7 @@ def seen(
 
 
 def plan_migration(change: dynamic_rules.Change, **rest: Any) -> steps.MigrationPlan:
-    return steps.plan_migration(
-        dynamic_rules.base(), dynamic_rules.base(change), seen(dynamic_rules.base(), **rest)
-    )
+    return steps.plan_migration(dynamic_rules.base(), dynamic_rules.base(change), seen(dynamic_rules.base(), **rest))
 
 
 CHANGES = {
@@ -69,7 +67,9 @@ ADMIN_ENDPOINTS = {
     "way in on another site": (off_the_master_site, "10.2.0.12:8443"),
     "way in under another name": (under_another_name, "10.1.0.12:8443"),
 }
-"""With the place where an administrator must have been answered; servers that hold an older document are not waited for."""
+"""With the place where an administrator must have been answered; servers that hold an older document are not waited
+for.
+"""
 ALL = CHANGES | {name: change for name, (change, _) in ADMIN_ENDPOINTS.items()}
 
 
@@ -97,9 +97,7 @@ def test_the_second_step_waits_for_who_holds_the_document_before_the_first(
     change: dynamic_rules.Change,
 ) -> None:
     goal, first = dynamic_rules.base(change), plan_migration(change).steps[0].document
-    waiting = steps.next_step(
-        first, goal, seen(first, dynamic_rules.base(), holders=frozenset({N1, dynamic_rules.C1}))
-    )
+    waiting = steps.next_step(first, goal, seen(first, dynamic_rules.base(), holders=frozenset({N1, dynamic_rules.C1})))
     assert isinstance(waiting, steps.Wait)
     assert N1 in {server for gate in waiting.gates for server in gate.servers}
     assert isinstance(steps.next_step(first, goal, seen(first)), steps.Step)

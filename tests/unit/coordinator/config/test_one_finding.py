@@ -192,9 +192,7 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
 @pytest.mark.parametrize(
     ("there", "instead", "where", "expected_text", "hint"), MISTAKES, ids=[one[1][:24] for one in MISTAKES]
 )
-def test_one_mistake_gives_one_finding(
-    there: str, instead: str, where: str, expected_text: str, hint: str
-) -> None:
+def test_one_mistake_gives_one_finding(there: str, instead: str, where: str, expected_text: str, hint: str) -> None:
     assert there in TEXT
     text = TEXT.replace(there, instead, 1)
     (found,) = check(text)

@@ -38,7 +38,5 @@ def test_a_plan_shows_no_internal_label(old, new, line):
     data = json.loads(bytes(shown.data))["difference"]
     bodies = [model.canonical(document) for document in (before, after, after, before)]
     reverted = [undone.format_path(place) for place in undone.find_undone_paths(*bodies).undone]
-    assert "tiercast." not in str(
-        (data["groups"], data["texts"], change_summary.summary(plan.difference), reverted)
-    )
+    assert "tiercast." not in str((data["groups"], data["texts"], change_summary.summary(plan.difference), reverted))
     assert "tiercast." in str(data["sites"]), "the stored difference is a released part of the JSON"

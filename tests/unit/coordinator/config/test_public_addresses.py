@@ -42,9 +42,7 @@ def test_only_other_sites_use_the_public_address(value, host, ports):
     assert dialled("hq2", public(value)) == [("10.0.0.11", port) for port in (7402, 7401, 7400)]
 
 
-@pytest.mark.parametrize(
-    "value", ["", "hq acme", "10.0.0.256", "0.0.0.0", "auto", "hq:0", "../x", "https://hq"]
-)
+@pytest.mark.parametrize("value", ["", "hq acme", "10.0.0.256", "0.0.0.0", "auto", "hq:0", "../x", "https://hq"])
 def test_an_invalid_public_address_is_reported_where_it_is_written(value):
     finding = only_finding(public(value))
     assert (finding.rule, finding.path) == ("S14", ("servers", "hq1", "public"))

@@ -32,9 +32,7 @@ def test_a_refusal_prints_what_is_performed(case: refusals.Case) -> None:
     before = document(lambda plain: None)
     live = transition.DocumentInUse(names.Version(1, 1), before, frozenset(), **kept)
     observed = kinds.ObservedState(role_types.load(), (live,), **world)
-    refused = {
-        one.rule: one for one in steps.plan_migration(before, document(case.change), observed).refusals
-    }
+    refused = {one.rule: one for one in steps.plan_migration(before, document(case.change), observed).refusals}
     assert refused[case.rule].steps == tuple(sentence for act in case.acts for sentence in act.printed)
 
 

@@ -176,10 +176,7 @@ def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_rol
         older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)},
     ).refusals
     assert (refusal.rule, other.rule) == ("D13", "D13")
-    assert (
-        "the reference {address:redis1} cannot be read by the older version of Tiercast on n2"
-        in refusal.message
-    )
+    assert "the reference {address:redis1} cannot be read by the older version of Tiercast on n2" in refusal.message
     assert not transition.plan(
         [live], document(), role_types.load(), older={N1: versions.InstalledVersions(1)}
     ).refusals

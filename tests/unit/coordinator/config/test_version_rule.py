@@ -27,9 +27,7 @@ def expanded(feature):
 
 
 def verdicts(feature, older, before=BEFORE, restarting=("web1",)):
-    return [
-        one.forbids for one in versions.obstacles(before, expanded(feature), CATALOGUE, older, restarting)
-    ]
+    return [one.forbids for one in versions.obstacles(before, expanded(feature), CATALOGUE, older, restarting)]
 
 
 @pytest.mark.parametrize("feature", CHANGES)
@@ -55,9 +53,7 @@ def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role
 
 def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running():
     (node,) = (node for node in topology.nodes(BEFORE, "n1") if BEFORE.roles["web1"] in node.roles)
-    assert verdicts("position", {"n1": versions.InstalledVersions(5, {node.name: 3})}, restarting=()) == [
-        True
-    ]
+    assert verdicts("position", {"n1": versions.InstalledVersions(5, {node.name: 3})}, restarting=()) == [True]
 
 
 @pytest.mark.parametrize("kind", ["process", "job"])

@@ -97,9 +97,7 @@ def test_without_rejections_the_same_herd_collapses(monkeypatch):
 
 
 def test_children_that_know_of_the_overload_make_fewer_attempts():
-    assert (
-        Herd(10 * HANDSHAKE_S).run().rejected < 0.6 * Herd(10 * HANDSHAKE_S, knows_busy=False).run().rejected
-    )
+    assert Herd(10 * HANDSHAKE_S).run().rejected < 0.6 * Herd(10 * HANDSHAKE_S, knows_busy=False).run().rejected
 
 
 def test_the_longer_back_off_ends_with_the_overload():

@@ -22,9 +22,7 @@ NO_ACK = b"\0\0\0\3\x92\x06\xc1"
 
 def ack(seq: int) -> messages.AckState:
     version = names.Version(1, 2)
-    return messages.AckState(
-        version, names.Digest("d"), messages.Level.READY, messages.Outcome.OK, names.Epoch(1, seq)
-    )
+    return messages.AckState(version, names.Digest("d"), messages.Level.READY, messages.Outcome.OK, names.Epoch(1, seq))
 
 
 class Machine:
@@ -54,9 +52,7 @@ class Machine:
         self.taken.set()
 
     def take_group(self, shared, parts, _now):
-        self.received.append(
-            (shared.level, [(number, split_acks.epoch_of(own).seq) for number, own, _ in parts])
-        )
+        self.received.append((shared.level, [(number, split_acks.epoch_of(own).seq) for number, own, _ in parts]))
 
     def take_beats(self, beats: ack_batch.Beats) -> None:
         self.received.append([(number, beat) for number, beat, _ in beats])
@@ -252,9 +248,7 @@ def test_acks_of_a_link_that_arrive_at_once_wait_with_the_others():
 
 def test_data_is_split_only_if_it_consists_of_several_whole_acks():
     one = wire.encode(messages.Ack(ack(1)))
-    found = {
-        size: parts for size in range(3 * len(one)) if (parts := wire.split_ack_frames((one * 3)[:size]))
-    }
+    found = {size: parts for size in range(3 * len(one)) if (parts := wire.split_ack_frames((one * 3)[:size]))}
     assert found == {2 * len(one): [one, one]}
     assert wire.split_ack_frames(one + wire.encode(BEAT)) == wire.split_ack_frames(one + bytes(4) + one) == []
 
@@ -347,9 +341,7 @@ def test_in_every_history_each_link_keeps_its_order_and_nothing_overtakes_anothe
                 received(links[which], number)
                 continue
             links[which].data_received(
-                wire.encode(
-                    messages.Heartbeat(b"s" if what == "sign" else b"", objects.SerialNumbers(), number)
-                )
+                wire.encode(messages.Heartbeat(b"s" if what == "sign" else b"", objects.SerialNumbers(), number))
             )
             if what == "sign":
                 assert flat(machine.received)[-1] == sent[number]
@@ -373,17 +365,13 @@ def test_in_every_history_each_link_keeps_its_order_and_nothing_overtakes_anothe
     ],
     ids=["once a turn", "not before the last ones", "not in a small site", "not at the pace of one child"],
 )
-def test_the_process_pauses_only_while_many_acks_arrive_densely(
-    monkeypatch, awaited, a_turn, apart_s, paused_after
-):
+def test_the_process_pauses_only_while_many_acks_arrive_densely(monkeypatch, awaited, a_turn, apart_s, paused_after):
     sent, taken, pauses = [], [], []
     monkeypatch.setattr(ack_batch, "WAIT_S", 3600.0)
     monkeypatch.setattr(ack_batch, "time", types.SimpleNamespace(sleep=lambda _s: pauses.append(len(sent))))
 
     async def main():
-        batch = ack_batch.AckBatch(
-            lambda: awaited, taken.extend, print, print, print, lambda: len(sent) * apart_s
-        )
+        batch = ack_batch.AckBatch(lambda: awaited, taken.extend, print, print, print, lambda: len(sent) * apart_s)
         for number in range(awaited):
             sent.append(number)
             batch.add(names.LinkId(number), wire.encode(messages.Ack(ack(1))))

@@ -124,13 +124,9 @@ def test_after_any_crash_the_cache_holds_the_previous_or_the_new_revision(
     found = again.load()
     revision = found.accepted.revision
     assert revision in {acknowledged, in_flight}
-    assert {key: raw for key, raw in found.objects.items() if key != "trust"} == (
-        state(revision) if revision else {}
-    )
+    assert {key: raw for key, raw in found.objects.items() if key != "trust"} == (state(revision) if revision else {})
     sure = (revision - 1) // 3 * 3
-    trusts = {
-        b"t%d" % number if number > 0 else None for number in (sure, revision if revision % 3 == 0 else sure)
-    }
+    trusts = {b"t%d" % number if number > 0 else None for number in (sure, revision if revision % 3 == 0 else sure)}
     assert found.objects.get("trust") in trusts
     assert found.damaged == ()
     if revision:
@@ -436,9 +432,7 @@ class FailingDisk(CrashingDisk):
 
 
 @given(st.integers(0, 14), st.booleans(), st.sampled_from([0, limits.INLINE_BYTES]))
-def test_data_stored_after_a_failed_write_survives_a_restart(
-    fails_at: int, done: bool, small_bytes: int
-) -> None:
+def test_data_stored_after_a_failed_write_survives_a_restart(fails_at: int, done: bool, small_bytes: int) -> None:
     disk = FailingDisk(fails_at, done=done)
     cache = ledger.ConfigCache(disk, small_bytes=small_bytes)
     for revision in (1, 2, 3):

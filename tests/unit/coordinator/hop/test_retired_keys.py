@@ -33,9 +33,7 @@ def expect_retired(keyring):
 
 
 def test_a_later_bundle_does_not_bring_a_retired_key_or_ca_back():
-    expect_retired(
-        signing.Keyring.from_trusted_bundle(FIRST, CLUSTER).verify_update(RETIRING).verify_update(RESTORED)
-    )
+    expect_retired(signing.Keyring.from_trusted_bundle(FIRST, CLUSTER).verify_update(RETIRING).verify_update(RESTORED))
 
 
 def test_a_retirement_outlasts_a_restart(tmp_path):

@@ -17,9 +17,7 @@ def read(data, *, new):
     return passphrase_option.read("-", io.BytesIO(data), new=new, warn=warnings.append)[0], len(warnings)
 
 
-@pytest.mark.parametrize(
-    "heading", ["# backup passphrase", "-----BEGIN PRIVATE KEY-----", "[backup secrets]"]
-)
+@pytest.mark.parametrize("heading", ["# backup passphrase", "-----BEGIN PRIVATE KEY-----", "[backup secrets]"])
 @pytest.mark.parametrize(
     ("encoding", "end"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")]
 )

@@ -19,13 +19,9 @@ def test_under_a_coordinator_of_0_1_a_server_keeps_the_behaviour_that_it_had(tmp
     files = layout.state / "web" / "files" / "web"
     if ran_0_2:
         files.mkdir(parents=True)
-    assert compatibility.decide_and_record_mode(layout, explicit="", published=None) == (
-        "0.2" if ran_0_2 else "0.1"
-    )
+    assert compatibility.decide_and_record_mode(layout, explicit="", published=None) == ("0.2" if ran_0_2 else "0.1")
     files.mkdir(parents=True, exist_ok=True)  # the program has run since then
-    assert compatibility.decide_and_record_mode(layout, explicit="", published=None) == (
-        "0.2" if ran_0_2 else "0.1"
-    )
+    assert compatibility.decide_and_record_mode(layout, explicit="", published=None) == ("0.2" if ran_0_2 else "0.1")
 
 
 def test_a_server_without_programs_shows_by_its_readiness_marks_that_it_ran_0_2(tmp_path):
@@ -38,11 +34,16 @@ def test_a_server_without_programs_shows_by_its_readiness_marks_that_it_ran_0_2(
 
 @pytest.mark.parametrize(
     ("explicit", "published", "mode"),
-    [("", "", ""), ("", "0.1", "0.1"), ("0.1", "", "0.1"), ("0.2", "", "0.2"), ("0.2", "0.1", "0.1"), ("0.1", "0.2", "0.1")],
-)  # fmt: skip
-def test_a_server_follows_the_older_of_its_own_mode_and_that_of_the_system(
-    tmp_path, explicit, published, mode
-):
+    [
+        ("", "", ""),
+        ("", "0.1", "0.1"),
+        ("0.1", "", "0.1"),
+        ("0.2", "", "0.2"),
+        ("0.2", "0.1", "0.1"),
+        ("0.1", "0.2", "0.1"),
+    ],
+)
+def test_a_server_follows_the_older_of_its_own_mode_and_that_of_the_system(tmp_path, explicit, published, mode):
     layout = settings.ServerDirectoryLayout(tmp_path)
     compatibility.decide_and_record_mode(layout, explicit="", published="" if mode else "0.1")
     compatibility.decide_and_record_mode(layout, explicit=explicit, published=published)

@@ -1,4 +1,6 @@
-"""The file of contexts belongs to a person: several commands change it at once, it may be a link, and it may be written by hand."""
+"""The file of contexts belongs to a person: several commands change it at once, it may be a link, and it may be written
+by hand.
+"""
 
 import os
 import pathlib
@@ -114,9 +116,7 @@ def test_what_cannot_be_changed_in_place_is_left_alone(tmp_path: pathlib.Path) -
     assert place.read_text() == text
 
 
-WORDS = strategies.text(
-    strategies.characters(codec="utf-8", exclude_categories=["Cc", "Zl", "Zp"]), max_size=8
-)
+WORDS = strategies.text(strategies.characters(codec="utf-8", exclude_categories=["Cc", "Zl", "Zp"]), max_size=8)
 KNOWN = strategies.dictionaries(
     WORDS.filter(bool),
     strategies.builds(contexts.Context, WORDS | strategies.lists(WORDS, max_size=2).map(tuple), WORDS, WORDS),
@@ -125,9 +125,7 @@ KNOWN = strategies.dictionaries(
 
 
 @settings(max_examples=150, deadline=None)
-@given(
-    strategies.sampled_from([BY_HAND, "# only\n", "contexts:\n", "{contexts: {}, current: x}"]), WORDS, KNOWN
-)
+@given(strategies.sampled_from([BY_HAND, "# only\n", "contexts:\n", "{contexts: {}, current: x}"]), WORDS, KNOWN)
 def test_whatever_is_written_into_a_text_of_a_person_reads_the_same(
     text: str, current: str, known: dict[str, contexts.Context]
 ) -> None:

@@ -1,7 +1,7 @@
 """A power cut at any moment of any write leaves a small file as it was or as it is to be; an error does so too.
 
-A model of what may be on the disk stands beside a real directory. Of a file's bytes only those of its last sync count, and
-the directory may be as after its last sync or after any operation since.
+A model of what may be on the disk stands beside a real directory. Of a file's bytes only those of its last sync count,
+and the directory may be as after its last sync or after any operation since.
 """
 
 import ctypes
@@ -128,9 +128,7 @@ WRITE_METHODS: dict[str, tuple[tuple[str, ...], Callable[[disk.DirectoryDisk, st
 
 
 @pytest.mark.parametrize("variant", WRITE_METHODS)
-def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(
-    model: Model, tmp_path: pathlib.Path, variant: str
-) -> None:
+def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(model: Model, tmp_path: pathlib.Path, variant: str) -> None:
     often, write = WRITE_METHODS[variant]
     one = disk.DirectoryDisk(tmp_path, often)
     for number, data in enumerate(WRITES * 2):
@@ -169,9 +167,7 @@ def test_an_error_at_any_operation_leaves_one_of_them_too_and_the_next_write_suc
     assert at > 3
 
 
-def test_a_mark_that_is_written_beforehand_counts_only_once_it_is_issued(
-    model: Model, tmp_path: pathlib.Path
-) -> None:
+def test_a_mark_that_is_written_beforehand_counts_only_once_it_is_issued(model: Model, tmp_path: pathlib.Path) -> None:
     """A MIC that finds a greater mark than its store issues nothing any more."""
     model.name = high_water_mark.NAME
     mark = high_water_mark.HighWater(disk.DirectoryDisk(tmp_path))

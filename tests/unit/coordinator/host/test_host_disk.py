@@ -89,9 +89,7 @@ def test_removing_is_quiet_about_what_is_not_there(tmp_path: pathlib.Path) -> No
     assert one.names() == []
 
 
-@pytest.mark.parametrize(
-    "name", ["", "/etc/passwd", "../x", "a/../../x", "a//b", ".", "a/.", "a/", "a\0b", "x.tmp~"]
-)
+@pytest.mark.parametrize("name", ["", "/etc/passwd", "../x", "a/../../x", "a//b", ".", "a/.", "a/", "a\0b", "x.tmp~"])
 def test_names_that_lead_elsewhere_are_refused(tmp_path: pathlib.Path, name: str) -> None:
     one = disk.DirectoryDisk(tmp_path)
     for act in (one.read, one.remove, lambda name: one.write(name, b"")):

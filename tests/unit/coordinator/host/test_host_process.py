@@ -89,9 +89,7 @@ def test_text_is_one_line_and_an_exception_follows(lines: io.StringIO) -> None:
 
 
 @pytest.mark.parametrize(("form", "first"), [("text", "<4>slow count=3"), ("json", '<4>{"time"')])
-def test_every_line_for_the_journal_begins_with_its_priority(
-    lines: io.StringIO, form: str, first: str
-) -> None:
+def test_every_line_for_the_journal_begins_with_its_priority(lines: io.StringIO, form: str, first: str) -> None:
     logs.configure(lines, form=form, journal=True)
     logs.Log("x").warning("slow", count=3)
     try:

@@ -43,9 +43,7 @@ def fill(root: pathlib.Path) -> None:
 
 
 def held(root: pathlib.Path) -> dict[str, bytes]:
-    return {
-        one.relative_to(root).as_posix(): one.read_bytes() for one in sorted(root.rglob("*")) if one.is_file()
-    }
+    return {one.relative_to(root).as_posix(): one.read_bytes() for one in sorted(root.rglob("*")) if one.is_file()}
 
 
 def test_a_directory_is_made_or_an_empty_one_is_filled_for_its_owner_alone(tmp_path: pathlib.Path) -> None:

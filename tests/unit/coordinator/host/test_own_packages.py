@@ -75,12 +75,10 @@ def test_the_own_role_type_keeps_its_name_whatever_the_order_of_the_packages(ste
 
     document = builders.modify(change)
     findings = [one for one in validation.validate(document, catalogue) if one.path[1] in {"mine", "report"}]
-    assert [(one.severity, one.path[1], "builtin:job" in one.hint) for one in findings] == [
-        ("warning", "mine", True)
+    assert [(one.severity, one.path[1], "builtin:job" in one.hint) for one in findings] == [("warning", "mine", True)]
+    assert [use.role.name for use in versions.newer_feature_uses(expansion.expand(document), catalogue, 3)] == [
+        "report"
     ]
-    assert [
-        use.role.name for use in versions.newer_feature_uses(expansion.expand(document), catalogue, 3)
-    ] == ["report"]
 
 
 def test_a_server_without_the_package_can_run_the_built_in_type_under_both_names():

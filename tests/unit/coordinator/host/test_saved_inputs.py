@@ -1,4 +1,5 @@
-"""Everything but documents that a person hands over means the same in every form in which it is saved, or is refused unseen.
+"""Everything but documents that a person hands over means the same in every form in which it is saved, or is refused
+unseen.
 
 One row a kind of input: how it is given, and what the product understood of it.
 """
@@ -212,9 +213,7 @@ def certificate_of_a_variable(given: Given) -> str:
 
 @pytest.mark.parametrize("form", PEM_FORMS)
 @pytest.mark.parametrize("read", [certificate_of_etcd, certificate_of_a_variable])
-def test_a_certificate_is_the_one_that_was_meant(
-    read: Callable[[Given], str], form: str, given: Given
-) -> None:
+def test_a_certificate_is_the_one_that_was_meant(read: Callable[[Given], str], form: str, given: Given) -> None:
     given.file.write_bytes(PEM_FORMS[form](PEM))
     found = read(given)
     assert join_lines.ca_fingerprint(found.encode("ascii")) == join_lines.ca_fingerprint(CA.ca_pem)
@@ -325,9 +324,7 @@ def test_a_password_that_was_set_with_a_mark_still_logs_in_by_its_file(given: Gi
     assert requests == [PASSWORD, f"\ufeff{PASSWORD}"]
     given.cli.system.answers[Verb.LOGIN] = wrong
     assert given.cli.run("login", "bob@branch", "--password-stdin", stdin=PASSWORD.encode()).exit == 9
-    assert [verb for verb, _ in given.cli.system.requests].count(Verb.LOGIN) == 3, (
-        "one try where nothing differs"
-    )
+    assert [verb for verb, _ in given.cli.system.requests].count(Verb.LOGIN) == 3, "one try where nothing differs"
 
 
 def test_a_line_is_not_waited_behind() -> None:

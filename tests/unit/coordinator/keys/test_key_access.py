@@ -30,9 +30,7 @@ def relay(**params):
 def warnings(old, new):
     live = [transition.DocumentInUse(None, source_documents.compiled(*old))]
     read = source_documents.check(*new)
-    assert {finding.rule for finding in read.findings} <= {
-        "S18"
-    }  # the warning about keys that match no prefix
+    assert {finding.rule for finding in read.findings} <= {"S18"}  # the warning about keys that match no prefix
     plan = transition.plan(live, read.document, source_documents.CATALOGUE)
     return [warning.message for warning in plan.warnings if warning.rule == "keys"]
 
@@ -101,9 +99,7 @@ async def test_the_coordinator_grants_only_the_listed_tokens_that_are_valid():
     ]
     await world.new_token(served, "app")
     expanded = served.ctx.state.expanded
-    placed = msgspec.structs.replace(
-        expanded.by_type["ic"][0], params={"etcd_port": 2479, "etcd_tokens": listed}
-    )
+    placed = msgspec.structs.replace(expanded.by_type["ic"][0], params={"etcd_port": 2479, "etcd_tokens": listed})
     served.ctx.state = msgspec.structs.replace(
         served.ctx.state, expanded=msgspec.structs.replace(expanded, by_type={"ic": (placed,)})
     )

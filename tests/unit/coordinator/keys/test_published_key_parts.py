@@ -103,17 +103,13 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
     assert [pair.value for pair in reads.range_(rpc_pb2.RangeRequest(**span)).kvs] == [b"v", b"new"]
     with pytest.raises(refusals.EtcdError):
         reads.range_(rpc_pb2.RangeRequest(key=b"south/x"))
-    with pytest.raises(
-        errors.NotAllowedError
-    ):  # `etcdctl endpoint health` takes any other error for a failure
+    with pytest.raises(errors.NotAllowedError):  # `etcdctl endpoint health` takes any other error for a failure
         reads.range_(rpc_pb2.RangeRequest(key=b"health"))
     responses = []
 
     async def requests():
         for start in (3, 1):
-            yield rpc_pb2.WatchRequest(
-                create_request=rpc_pb2.WatchCreateRequest(**span, start_revision=start)
-            )
+            yield rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(**span, start_revision=start))
         scope.cancel()
 
     async def write(response):
@@ -183,9 +179,7 @@ async def resume(directory, snapshots, revision, before, after):
         ("abac", 3, [2, 5], [], False),
     ],
 )
-async def test_a_watch_from_another_relay_loses_no_deletion(
-    tmp_path, steps, revision, before, after, is_compacted
-):
+async def test_a_watch_from_another_relay_loses_no_deletion(tmp_path, steps, revision, before, after, is_compacted):
     snapshots = history_of(steps)
     expected = None if is_compacted else set(content(snapshots[max(snapshots)].trees))
     assert await resume(tmp_path, snapshots, revision, before, after) == expected
@@ -226,9 +220,7 @@ def test_one_signature_covers_the_head_of_each_site_and_no_other_head(sites):
         {"root": SIGNER.sign("keys", bytes(32))},
     ):
         with pytest.raises(errors.SignatureError):
-            batch_signature.verify(
-                msgspec.msgpack.encode(msgspec.structs.replace(proofs[0], **change)), KEYRING
-            )
+            batch_signature.verify(msgspec.msgpack.encode(msgspec.structs.replace(proofs[0], **change)), KEYRING)
 
 
 def test_a_key_that_only_moves_to_another_prefix_is_not_a_change():
@@ -277,9 +269,7 @@ async def test_many_keys_are_compared_and_listed_outside_the_event_loop(tmp_path
     await copy.store()
     everything = local_keys.Selection(b"/kv/", True, lambda: (b"",))
     response = await local_keys.Reader(copy, lambda: SITES["north"]).read(everything)
-    assert [item.key for item in response.items] == sorted(
-        f"/kv/flags/{number:04}" for number in range(12_000)
-    )
+    assert [item.key for item in response.items] == sorted(f"/kv/flags/{number:04}" for number in range(12_000))
     assert threads
     assert threading.current_thread() not in threads
 

@@ -65,9 +65,7 @@ def test_a_session_continues_until_one_of_its_requests_is_repeated():
 
 def test_an_unknown_outcome_is_not_reported_as_a_plain_failure():
     with pytest.raises(tiercast.UnknownOutcomeError):
-        client_of(Api(errors.UnknownOutcomeError("lost"), errors.UnreachableError("down")), 0.05).put(
-            "a", "1"
-        )
+        client_of(Api(errors.UnknownOutcomeError("lost"), errors.UnreachableError("down")), 0.05).put("a", "1")
 
 
 def test_a_watch_resumes_after_an_outage_and_rereads_after_a_compaction():
@@ -214,7 +212,8 @@ def test_apply_starts_a_migration_only_if_it_is_safe_or_requested(tmp_path):
 
 def stages_view(state, **fields):
     return {
-        "version": [1, 8], "digest": "", "base": [1, 7], "state": state, "stage": 1, "stages": [], "reason": "n1 failed",
+        "version": [1, 8], "digest": "", "base": [1, 7], "state": state, "stage": 1, "stages": [],
+        "reason": "n1 failed",
         "author": "", "message": "", "started": 0, "stage_s": 0, "keep": 1, "index": 1, **fields,
     }  # fmt: skip
 
@@ -251,7 +250,10 @@ def test_wait_follows_the_stages_and_then_the_servers():
 
 
 def test_importing_the_client_loads_no_heavy_library():
-    code = "import sys, tiercast, tiercast.rollouts; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', 'yaml', 'coordinator.cli'} & set(sys.modules))"
+    code = (
+        "import sys, tiercast, tiercast.rollouts; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', "
+        "'yaml', 'coordinator.cli'} & set(sys.modules))"
+    )
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
 
 
@@ -260,9 +262,7 @@ def test_importing_the_client_loads_no_heavy_library():
 )
 def test_an_oversized_put_names_the_value_and_sends_nothing(value):
     api = Api({"revision": 7})
-    with pytest.raises(
-        errors.TooLargeError, match=r"^the value is too large: 2097152 bytes \(limit 1572864\)$"
-    ):
+    with pytest.raises(errors.TooLargeError, match=r"^the value is too large: 2097152 bytes \(limit 1572864\)$"):
         client_of(api).put("a", value)
     assert not api.asks
 

@@ -8,9 +8,7 @@ A, B = b"/acks/north/n1", b"/acks/south/s1"
 
 
 def changes(keys, revision, prefix=ack_keys.PREFIX):
-    return [
-        (event.item.key, event.item.value, event.deleted) for event in keys.events_since(revision, prefix)
-    ]
+    return [(event.item.key, event.item.value, event.deleted) for event in keys.events_since(revision, prefix)]
 
 
 def test_a_watcher_receives_only_what_changed_under_its_prefix():

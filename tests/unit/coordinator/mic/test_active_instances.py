@@ -55,12 +55,8 @@ def carry_out_decision(
 
 
 def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nodes: pathlib.Path) -> None:
-    assert carry_out_decision(nodes, WORKER, mode="standby").mode == activity.UNKNOWN, (
-        "it runs, and has said nothing"
-    )
-    assert active_state.read_grant(nodes / NODE, REDIS) == ModeGrant(
-        Mode.STANDBY, "10.2.0.12", 0.0, procfs.boot_id()
-    )
+    assert carry_out_decision(nodes, WORKER, mode="standby").mode == activity.UNKNOWN, "it runs, and has said nothing"
+    assert active_state.read_grant(nodes / NODE, REDIS) == ModeGrant(Mode.STANDBY, "10.2.0.12", 0.0, procfs.boot_id())
     own = active_state.own_process()
     for mode, word in (("active", "active"), ("changing", "unknown"), ("stopped", "stopped")):
         active_state.write_state(nodes / NODE, REDIS, State(Mode(mode), own))
@@ -71,9 +67,7 @@ def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nod
 
 
 def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) -> None:
-    other = active_roles.WorkerSummary(
-        names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False
-    )
+    other = active_roles.WorkerSummary(names.NodeName("web1@10.2.0.11"), (names.RoleName("web1"),), stopped=False)
     leaving = active_roles.WorkerSummary(NODE, (), stopped=False)
     assert carry_out_decision(nodes).mode == activity.STOPPED
     assert carry_out_decision(nodes, other).mode == activity.STOPPED

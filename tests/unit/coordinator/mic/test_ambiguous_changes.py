@@ -79,9 +79,7 @@ async def test_the_summary_has_each_inferred_rename_with_the_line_that_would_sta
     text = (await operator.apply(*renamed, dry_run=True))["plan_text"]
     (summary,) = (line for line in text.splitlines() if "to start" in line)
     assert all(line in summary for line in lines)
-    stated = await operator.apply(
-        {"harbour": {"former": ["b001"]}}, {"sales": ("n1", database(identity="db"))}
-    )
+    stated = await operator.apply({"harbour": {"former": ["b001"]}}, {"sales": ("n1", database(identity="db"))})
     assert "would state it" not in stated["plan_text"]
 
 
@@ -96,9 +94,7 @@ async def test_a_site_whose_addresses_other_sites_share_is_replaced_only_with_a_
 
 async def test_a_confirmed_removal_is_never_a_rename(operator):
     await operator.apply({"b001": {}}, {"db": ("n1", DATABASE)})
-    assert "identity: db" in await operator.rejection(
-        {"b001": {}}, {"sales": ("n1", DATABASE)}, allow_removals=1
-    )
+    assert "identity: db" in await operator.rejection({"b001": {}}, {"sales": ("n1", DATABASE)}, allow_removals=1)
     assert "new: true" in await operator.rejection({"b002": {}}, allow_removals=2)
     assert "new: true" in await operator.rejection({"b002": {"former": []}}, allow_removals=2)
     await operator.apply({"b002": {"new": True}}, allow_removals=2)
@@ -136,9 +132,7 @@ async def test_the_earlier_file_of_a_renamed_site_gets_the_same_servers_or_is_re
     ],
     ids=["returns or renamed", "name was reused", "two candidates"],
 )
-async def test_an_ambiguous_change_of_roles_is_rejected_with_the_line_for_each_reading(
-    operator, revisions, lines
-):
+async def test_an_ambiguous_change_of_roles_is_rejected_with_the_line_for_each_reading(operator, revisions, lines):
     *earlier, last = [dict.fromkeys(names, ("n1", DATABASE)) for names in revisions]
     for roles in earlier:
         await operator.apply(roles=roles)
@@ -160,12 +154,8 @@ async def test_a_standby_that_was_removed_before_the_database_does_not_return_al
     assert "D15" not in str((await operator.apply(roles=first | second))["warnings"])
 
 
-@pytest.mark.parametrize(
-    ("name", "server", "warns"), [("db1", "n1", False), ("db2", "n2", True), ("db3", "n3", True)]
-)
-async def test_a_group_that_returns_without_its_last_active_instance_gets_a_warning(
-    operator, name, server, warns
-):
+@pytest.mark.parametrize(("name", "server", "warns"), [("db1", "n1", False), ("db2", "n2", True), ("db3", "n3", True)])
+async def test_a_group_that_returns_without_its_last_active_instance_gets_a_warning(operator, name, server, warns):
     for roles in ({"db1": ("n1", INSTANCE), "db2": ("n2", INSTANCE)}, {}):
         await operator.apply(roles=roles)
     holder = commands.put(keys.LAST_ACTIVE + b"group:db", records.encode(records.ActiveInstance("n1", "db1")))

@@ -75,20 +75,14 @@ async def test_a_warning_keeps_its_line_if_the_change_is_divided_into_releases()
     teams = await two_teams.Teams().open(source())
     text = "\n\n\n" + source("2", "2", settings(signs={"variables": {"colour": "red"}}))
     planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(text)))
-    assert positions(planned["findings"]) == [
-        ("warning", "chain.yaml", text.partition("colour")[0].count("\n") + 1)
-    ]
+    assert positions(planned["findings"]) == [("warning", "chain.yaml", text.partition("colour")[0].count("\n") + 1)]
 
 
 async def test_an_error_in_the_shared_part_keeps_its_line_although_the_file_has_outdated_sections():
     teams = await two_teams.Teams().open(source())
-    text = source(
-        "1", "1", settings(shop={"variables": {"a": "1", "b": "2"}}), {"general": {"colour": "red"}}
-    )
+    text = source("1", "1", settings(shop={"variables": {"a": "1", "b": "2"}}), {"general": {"colour": "red"}})
     _, response = await validate(teams, text, "default")
-    assert positions(response["findings"]) == [
-        ("error", "signs.yaml", text.partition("colour")[0].count("\n") + 1)
-    ]
+    assert positions(response["findings"]) == [("error", "signs.yaml", text.partition("colour")[0].count("\n") + 1)]
 
 
 @pytest.mark.parametrize(("verb", "kind"), [(Verb.PLAN, base.Plan), (Verb.APPLY, base.Apply)])

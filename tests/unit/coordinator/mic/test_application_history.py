@@ -33,9 +33,7 @@ async def teams_without_source(*changes):
     teams = await two_teams.Teams().open(source("1", "1"))
     backed_up = teams.ctx.state.version.revision
     await teams.change(source("2", "1", *changes))
-    deletions = (
-        commands.delete_prefix(keys.document(one)) for one in teams.ctx.state.records if one > backed_up
-    )
+    deletions = (commands.delete_prefix(keys.document(one)) for one in teams.ctx.state.records if one > backed_up)
     await teams.world.store.commit(commands.Txn((), tuple(deletions)))
     return teams
 
@@ -58,9 +56,7 @@ async def test_each_team_releases_its_section_although_the_active_revision_has_n
     ],
     ids=["outdated section", "whole document", "shared part"],
 )
-async def test_the_source_returns_as_soon_as_the_files_describe_the_whole_revision(
-    application, text, changes
-):
+async def test_the_source_returns_as_soon_as_the_files_describe_the_whole_revision(application, text, changes):
     teams = await teams_without_source()
     await teams.change(text, application=application)
     assert yaml.safe_load(await teams.text()) == yaml.safe_load(source(*changes))
@@ -113,9 +109,7 @@ async def test_a_rollback_of_one_application_needs_no_source():
 
 @pytest.mark.parametrize("application", ["", "signs"])
 @pytest.mark.parametrize("later", [NEW_BRANCH, OTHER_REGION, {}])
-async def test_an_outdated_section_causes_a_warning_although_the_rest_of_the_file_is_current(
-    later, application
-):
+async def test_an_outdated_section_causes_a_warning_although_the_rest_of_the_file_is_current(later, application):
     teams = await two_teams.Teams().open(source("1", "1"))
     release = (await teams.change(source("1", "2")))["version"][1]
     await teams.change(source("1", "2", later))
@@ -190,9 +184,7 @@ def with_helper(count, argument="1"):
     template = {"type": "process", "params": {"command": ["helper", argument]}}
     role = {"like": "helper", "count": count}
     branch = {"roles": {"helper": role}, "structure": {"a": [*two_teams.PROGRAMS, "helper"]}}
-    return source(
-        "1", "1", settings(shop={"templates": {"helper": template}}), {"site_templates": {"branch": branch}}
-    )
+    return source("1", "1", settings(shop={"templates": {"helper": template}}), {"site_templates": {"branch": branch}})
 
 
 async def test_a_count_of_zero_does_not_undo_the_changes_of_its_template():

@@ -15,9 +15,7 @@ document = functools.partial(simulated_chain.with_applications, 3)
 
 
 async def sites_of(chain, name):
-    (found,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application=name)))[
-        "applications"
-    ]
+    (found,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application=name)))["applications"]
     return {one["site"]: (one["state"], *one["revisions"], one["waits_for"]) for one in found["sites"]}
 
 
@@ -29,9 +27,7 @@ async def test_a_canary_keeps_its_version_while_another_application_is_released(
         )
         shop = applied["version"][1]
         chain.report()
-        await mic_world.until(
-            lambda: any(one.early for one in chain.mic.ctx.state.content.target.content.applications)
-        )
+        await mic_world.until(lambda: any(one.early for one in chain.mic.ctx.state.content.target.content.applications))
         chain.report()
         canary = {
             "b001": ("current", shop, ""),
@@ -78,9 +74,7 @@ async def test_a_site_is_described_by_its_last_report_and_not_by_the_active_docu
         ack = chain.mic.ctx.convergence.facts[chain.ids["b003-a"]].ack
         lost = msgspec.structs.replace(ack, version=names.Version(1, 1_000), epoch=names.Epoch(10, 1))
         chain.tree.say(chain.ids["b003-a"], lost)
-        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))[
-            "applications"
-        ]
+        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))["applications"]
         assert [(one["pins"], one["online"], one["is_uncertain"]) for one in shop["sites"]] == [
             ({"version": "1"}, True, False),
             ({"version": "0"}, False, False),
@@ -97,9 +91,7 @@ async def test_an_offline_site_waits_only_for_the_changes_that_alter_its_roles(a
     async def change(version, **pins):
         applied = await chain.apply(document(version, pins=pins), application="shop", at_once=True)
         chain.report()
-        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))[
-            "applications"
-        ]
+        (shop,) = (await chain.call(base.Verb.APPLICATIONS, applications.Overview(application="shop")))["applications"]
         site = shop["sites"][1]
         assert {one["revision"] for one in shop["versions"]} >= {*site["missed_revisions"]}
         awaited = [one["revision"] for one in shop["releases"] if "b002" in one["sites"]["waiting"]]
@@ -114,9 +106,7 @@ async def test_an_offline_site_waits_only_for_the_changes_that_alter_its_roles(a
         assert (await change("2", b002="1", b003="9"))[1] == ("current", "", [])
 
 
-async def test_only_the_servers_that_run_an_earlier_revision_are_compared_and_only_once(
-    anyio_backend, monkeypatch
-):
+async def test_only_the_servers_that_run_an_earlier_revision_are_compared_and_only_once(anyio_backend, monkeypatch):
     compared, own_nodes = [], withdrawn_changes.own_nodes
 
     def recording(ctx, expanded, server):

@@ -58,9 +58,7 @@ async def test_one_apply_starts_a_release_for_each_application_with_its_own_sett
     planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(source("2", "2", own))))
     response = await teams.change(source("2", "2", own), if_digest=planned["digest"])
     assert [one["applications"] for one in response["parts"]] == [["shop"], ["signs"]]
-    assert {(one["application"], one["when"]) for one in planned["forecast"]["restarts"]} >= {
-        ("shop", "stage")
-    }
+    assert {(one["application"], one["when"]) for one in planned["forecast"]["restarts"]} >= {("shop", "stage")}
     assert {one["window"] for one in planned["forecast"]["restarts"] if one["application"] == "signs"} == {
         NIGHT["window"]
     }
@@ -153,9 +151,7 @@ async def test_the_history_says_where_a_passed_release_continues_and_what_an_abo
 
 
 @pytest.mark.parametrize(("option", "before_window"), [(NIGHT, "1 1"), ({"at_once": True}, "2 2")])
-async def test_a_change_with_confirmation_needs_an_option_to_pass_an_applications_window(
-    option, before_window
-):
+async def test_a_change_with_confirmation_needs_an_option_to_pass_an_applications_window(option, before_window):
     own = settings(shop=NIGHT)
     teams = await teams_with(own)
     assert (await teams.apply(source("2", "1", own), confirm_s=600))[0] == "refused"

@@ -33,9 +33,7 @@ def staged(*stages, **others):
     ],
 )
 @pytest.mark.parametrize("application", ["signs", ""])
-async def test_a_stage_that_matches_no_server_causes_a_warning_with_the_closest_name(
-    stage, closest, application
-):
+async def test_a_stage_that_matches_no_server_causes_a_warning_with_the_closest_name(stage, closest, application):
     own = settings(signs=staged(stage, "rest")) if application else staged(stage, "rest")
     teams = await teams_with(PILOT)
     text = two_teams.files(source("1", "2", PILOT, own))
@@ -136,9 +134,7 @@ async def test_a_waiting_release_follows_an_edit_of_its_applications_window(comm
     ("options", "has_warning"),
     [({}, True), ({"urgent": True}, False), ({"at_once": True}, False), (NIGHT, False)],
 )
-async def test_a_joint_release_warns_of_different_windows_unless_an_option_overrides_them(
-    options, has_warning
-):
+async def test_a_joint_release_warns_of_different_windows_unless_an_option_overrides_them(options, has_warning):
     own = settings(shop=NIGHT, signs=MORNING)
     teams = await teams_with(own)
     response = await teams.change(source("1", "1", own, region("us")), 0, dry_run=True, **options)

@@ -43,9 +43,7 @@ async def test_a_change_with_a_window_warns_about_an_agent_that_does_not_follow_
     code, response = await teams.apply(source(9001, "shop"), dry_run=True, **options)
     assert code == "", response
     found = [one for one in response["warnings"] if "older than 0.7.0" in one]
-    assert ["(south-signs calls south-shop)" in one and "on south-a;" in one for one in found] == [
-        True
-    ] * warns
+    assert ["(south-signs calls south-shop)" in one and "on south-a;" in one for one in found] == [True] * warns
 
 
 async def test_a_change_that_renames_the_callee_still_warns_about_a_call_to_another_site():
@@ -68,6 +66,4 @@ async def test_a_change_with_a_window_warns_about_a_second_instance(monkeypatch)
     changed = source(9001, "shop", {"sites": {"north": north}})
     code, response = await teams.apply(changed, dry_run=True, **two_teams.NIGHT)
     assert code == "", response
-    assert any(
-        "(north-signs calls north-shop)" in one and "standby_on" in one for one in response["warnings"]
-    )
+    assert any("(north-signs calls north-shop)" in one and "standby_on" in one for one in response["warnings"])

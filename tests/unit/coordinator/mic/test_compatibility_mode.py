@@ -1,4 +1,6 @@
-"""The coordinator keeps a system that comes directly from 0.1.0 or 0.2.0 in a compatibility mode, until it is turned off."""
+"""The coordinator keeps a system that comes directly from 0.1.0 or 0.2.0 in a compatibility mode, until it is turned
+off.
+"""
 
 import msgspec
 import pytest
@@ -43,7 +45,9 @@ async def lead(world):
 
 
 async def after_0_1(world, served, *, only_0_1, server_mode=True):
-    """Issue the target as 0.1.0 does, and return the next coordinator. With `only_0_1`, no later release has led before."""
+    """Issue the target as 0.1.0 does, and return the next coordinator. With `only_0_1`, no later release has led
+    before.
+    """
     target = served.ctx.state.content.target.content
     target = msgspec.structs.replace(
         target, seq=target.seq + 1, compatible=False, compatible_0_2=False, second_schema=()
@@ -90,9 +94,7 @@ async def test_a_system_that_has_run_0_2_is_in_that_mode_until_it_is_turned_off(
     served = await after_0_1(world, served, only_0_1=evidence != "store", server_mode=evidence != "server")
     assert await mode(world, served) == "0.2"
     assert (await world.apply(served, without_north()))[0] == "refused"
-    assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=as_source(builders.document()))))[
-        0
-    ] == ""
+    assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=as_source(builders.document()))))[0] == ""
     await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
     assert await mode(world, await after_0_1(world, served, only_0_1=False)) == ""
 
@@ -146,9 +148,7 @@ async def test_the_target_says_which_revisions_were_written_in_the_second_schema
     assert served.ctx.state.content.target.content.second_schema == (4,)
 
 
-@pytest.mark.parametrize(
-    ("enabled", "stages", "keep_per"), [(True, (), "system"), (False, ("1", "rest"), "")]
-)
+@pytest.mark.parametrize(("enabled", "stages", "keep_per"), [(True, (), "system"), (False, ("1", "rest"), "")])
 async def test_mode_0_2_uses_no_default_stages_for_a_confirmation(enabled, stages, keep_per):
     chain = await branches.Chain().open()
     await chain.ask(base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=enabled, release="0.2"))
@@ -220,9 +220,7 @@ async def test_a_system_from_0_3_renders_its_templates_as_that_release_did_until
     assert served.ctx.mode() == "", "the earlier modes stay off"
     await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
     assert await applied(served) == ("", "false")
-    await world.ask(
-        served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release="0.3")
-    )
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release="0.3"))
     assert await applied(served) == ("0.3", "False")
 
 

@@ -51,9 +51,7 @@ async def test_a_template_that_needs_too_much_time_is_a_validation_error(monkeyp
     monkeypatch.setattr(limits, "COMPILE_CPU_S", 0)
     slow = "{% set a = 'a ' * 30000 %}{% for i in range(300) %}{{ a | title | length }}{% endfor %}"
     document = source_documents.data(source_documents.shop(files={"a": {"template": slow}}))
-    result = await compiling.validate_with_limits(
-        [("system.json", json.dumps(document).encode())], role_types.load
-    )
+    result = await compiling.validate_with_limits([("system.json", json.dumps(document).encode())], role_types.load)
     assert [(finding.rule, finding.path) for finding in result.findings] == [("S19", ())]
 
 

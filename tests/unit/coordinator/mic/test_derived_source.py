@@ -25,9 +25,7 @@ def with_cache(name, reference):
 
 async def checked_source(teams, revision=0):
     """Return the text of a revision's source, which must compile to the revision's document."""
-    stored = await document_source.load_stored_revision(
-        teams.ctx, revision or teams.ctx.state.version.revision
-    )
+    stored = await document_source.load_stored_revision(teams.ctx, revision or teams.ctx.state.version.revision)
     [file] = stored.texts
     compiled = await document_source.prepare_document(teams.ctx, two_teams.files(file.text))
     assert equivalence.same_system(compiled.document, stored.document)
@@ -186,9 +184,7 @@ def with_grant(users, shop="1", signs="1", mode="a"):
     return two_teams.source(shop, signs, environment(mode), grant)
 
 
-@pytest.mark.parametrize(
-    "fix", [{"mode": "b"}, {"signs": "2"}, {}], ids=["same track", "other track", "no role"]
-)
+@pytest.mark.parametrize("fix", [{"mode": "b"}, {"signs": "2"}, {}], ids=["same track", "other track", "no role"])
 @pytest.mark.parametrize(
     ("staged", "urgent", "expected"),
     [("abd", "abce", ("abce", "abde")), ("a", "ab", ("ab", "a")), ("ab", "cab", ("abc", "ab"))],

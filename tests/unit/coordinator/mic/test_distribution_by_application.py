@@ -7,9 +7,7 @@ from tests.support import two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
 
 pytestmark = pytest.mark.anyio
-POLICY = settings(
-    **{name: {"rollout": {**CANARY, "auto_revert": False}, **NIGHT} for name in two_teams.PROGRAMS}
-)
+POLICY = settings(**{name: {"rollout": {**CANARY, "auto_revert": False}, **NIGHT} for name in two_teams.PROGRAMS})
 PROBLEM = {"role": "north-shop", "code": "local", "message": "the command is missing"}
 DOWNLOAD = {"stage": "coming", "progress": "downloading", "downloading": {"shop": "downloading"}}
 
@@ -27,12 +25,8 @@ async def states(teams, application):
     return {server["state"] for server in view["servers"]}
 
 
-@pytest.mark.parametrize(
-    ("check_result", "state"), [({"troubles": [PROBLEM]}, "refused"), (DOWNLOAD, "coming")]
-)
-async def test_the_servers_hold_one_applications_release_whatever_they_report_about_another(
-    check_result, state
-):
+@pytest.mark.parametrize(("check_result", "state"), [({"troubles": [PROBLEM]}, "refused"), (DOWNLOAD, "coming")])
+async def test_the_servers_hold_one_applications_release_whatever_they_report_about_another(check_result, state):
     teams = await stage_both(check_result)
     assert [await states(teams, name) for name in ("shop", "signs", "")] == [{state}, {"held"}, {state}]
     await teams.open_windows("signs", servers=("north-a",))

@@ -46,9 +46,7 @@ async def test_a_new_key_is_an_obstacle_until_no_server_can_have_it_any_more():
 async def test_an_outbox_is_an_obstacle_only_before_0_5():
     chain = await branches.Chain().open()
     keys = {"outbox": ["sales/{server}/"]}
-    await chain.change(
-        branches.document(change=lambda plain: plain.update(schema="tiercast/2", keys=keys)), 10
-    )
+    await chain.change(branches.document(change=lambda plain: plain.update(schema="tiercast/2", keys=keys)), 10)
     assert (await obstacles(chain, "0.4.0"), await obstacles(chain, "0.5.0")) == (["document"], [])
 
 

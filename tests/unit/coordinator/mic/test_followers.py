@@ -38,9 +38,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
         office=types.SimpleNamespace(left_s=1.0),
         servers=types.SimpleNamespace(call_each=call_each),
     )
-    deciding: Any = types.SimpleNamespace(
-        recalled=True, number=lambda _leadership: orders.CommandSequenceNumber()
-    )
+    deciding: Any = types.SimpleNamespace(recalled=True, number=lambda _leadership: orders.CommandSequenceNumber())
     telling: Any = followers.Followers(ctx, deciding)
     telling._boot = lambda _server: 1
     for server, started, link.is_up, expected in (

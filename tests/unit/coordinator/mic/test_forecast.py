@@ -30,11 +30,7 @@ async def waiting(chain):
 
 
 async def plan(chain, wanted, **options):
-    source = (
-        base.Source(revision=wanted)
-        if isinstance(wanted, int)
-        else base.Source(files=(mic_world.file(wanted),))
-    )
+    source = base.Source(revision=wanted) if isinstance(wanted, int) else base.Source(files=(mic_world.file(wanted),))
     code, planned = await chain.ask(Verb.PLAN, base.Plan(source=source, **options))
     assert code == "", planned
     return planned
@@ -156,9 +152,7 @@ async def test_servers_after_the_last_listed_stage_wait_for_an_operator(chain):
 
 async def test_a_frozen_site_restarts_in_the_first_window_after_the_thaw(chain):
     await chain.ask(Verb.FREEZE, holds.Freeze(seconds=20 * 3600, site="b", message="stocktaking"))
-    *_, open_site, frozen = (await plan(chain, document("v2", rollout=NIGHT), skip_frozen=True))["forecast"][
-        "restarts"
-    ]
+    *_, open_site, frozen = (await plan(chain, document("v2", rollout=NIGHT), skip_frozen=True))["forecast"]["restarts"]
     assert (frozen["sites"], frozen["when"], frozen["at"] - open_site["at"]) == (["b"], "freeze", 86400)
 
 
@@ -214,9 +208,7 @@ async def test_a_migration_lists_the_restarts_of_each_step(chain):
         for one in server["programs"]
     }
     steps = enumerate(planned["steps"], 1)
-    assert listed == {
-        (number, one["role"]) for number, step in steps for one in step["plan"]["difference"]["roles"]
-    }
+    assert listed == {(number, one["role"]) for number, step in steps for one in step["plan"]["difference"]["roles"]}
     assert len(planned["steps"]) == 2
     assert listed
 
@@ -258,7 +250,8 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
     def group(number, cause):
         server = forecast.Server(f"b{number}a", f"b{number}", (forecast.Program("shop", "restart"),))
         return forecast.Restarts(
-            cause=cause, when="window", at=1_799_024_400 + number % 60 * 60, local_time=f"Mon 2027-01-04 01:{number % 60:02} UTC",
+            cause=cause, when="window", at=1_799_024_400 + number % 60 * 60,
+            local_time=f"Mon 2027-01-04 01:{number % 60:02} UTC",
             sites=(server.site,), server_count=1, program_count=1, servers=(server,),
         )  # fmt: skip
 
@@ -266,9 +259,5 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
     assert len(forecast_text.append_forecast("", release).splitlines()) < 30
     assert "b99" in forecast_text.append_forecast("", release, full=True)
     others = (*(group(number, "waiting") for number in range(99)), group(99, "change"))
-    lines = (
-        forecast_text.append_forecast("", msgspec.structs.replace(release, restarts=others))
-        .strip()
-        .splitlines()
-    )
+    lines = forecast_text.append_forecast("", msgspec.structs.replace(release, restarts=others)).strip().splitlines()
     assert (len(lines), lines[0]) == (3, "next restart 2027-01-04 01:39:00Z (Mon 01:39 UTC): b99")

@@ -37,9 +37,7 @@ async def lock_out(system, **options):
 def reject(system, number, **fields):
     content = system.ctx.state.content
     refusal = (messages.Level.NONE, messages.Outcome.REFUSED, names.Epoch(2, number), site_reader.UNREADABLE)
-    ack = messages.AckState(
-        content.version, content.digest, *refusal, program="0.5.0", platform="riscv64-3.12"
-    )
+    ack = messages.AckState(content.version, content.digest, *refusal, program="0.5.0", platform="riscv64-3.12")
     system.tree.say(system.agents["a1"].id, msgspec.structs.replace(ack, **fields))
 
 

@@ -117,9 +117,7 @@ async def test_an_unchanged_section_does_not_wait_for_a_rollout_that_another_app
         (True, "abort", "abort"),
     ],
 )
-async def test_a_request_for_one_application_names_the_command_for_its_joint_release(
-    is_paused, action, suggested
-):
+async def test_a_request_for_one_application_names_the_command_for_its_joint_release(is_paused, action, suggested):
     teams, revision = await owed_joint_release()
     if is_paused:
         await teams.steer("pause", revision=revision)
@@ -188,9 +186,7 @@ async def test_a_team_cannot_withdraw_a_staged_joint_release(options):
     teams = await granted_teams.Teams().open(granted_teams.source("1", "1", NIGHTLY))
     await teams.change(granted_teams.source("1", "1", NIGHTLY, REGION))
     files = two_teams.files(granted_teams.section("3"))
-    await teams.refuse(
-        base.Verb.APPLY, base.Apply(source=files, application="signs", replace=True, **options)
-    )
+    await teams.refuse(base.Verb.APPLY, base.Apply(source=files, application="signs", replace=True, **options))
     assert await teams.releases() == [("shop signs", "running")]
 
 
@@ -234,9 +230,7 @@ async def test_the_automatic_revert_of_a_joint_release_outlasts_the_replacement_
 
 
 @pytest.mark.parametrize("option", ["at_once", "urgent"])
-@pytest.mark.parametrize(
-    ("staged", "auto_revert"), [("2", False), ("1", True)], ids=["overlap", "auto_revert"]
-)
+@pytest.mark.parametrize(("staged", "auto_revert"), [("2", False), ("1", True)], ids=["overlap", "auto_revert"])
 async def test_a_fix_with_replace_withdraws_a_joint_release_that_it_cannot_pass(staged, auto_revert, option):
     teams = await system_after(source("1", staged, NIGHTLY, REGION))
     text, options = source("1", "3", NIGHTLY), {option: True, "auto_revert": auto_revert}

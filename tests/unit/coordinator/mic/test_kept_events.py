@@ -42,15 +42,9 @@ def test_a_change_is_two_events_and_a_failing_server_two_more() -> None:
     log = kept_events.Log(())
     assert new_events(log, snapshot(V2, "running", n1="applying", n2="held")) == [("revision", "", "")]
     assert new_events(log, snapshot(V2, "running", n1="converged", n2="applying")) == []
-    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [
-        ("rollout", "", "converged")
-    ]
-    assert new_events(log, snapshot(V2, "reached", n1="converged", n2="pending")) == [
-        ("server", "n2", "pending")
-    ]
-    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [
-        ("server", "n2", "converged")
-    ]
+    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [("rollout", "", "converged")]
+    assert new_events(log, snapshot(V2, "reached", n1="converged", n2="pending")) == [("server", "n2", "pending")]
+    assert new_events(log, snapshot(V2, "converged", n1="converged", n2="converged")) == [("server", "n2", "converged")]
 
 
 def test_another_mic_goes_on_where_the_log_ends() -> None:
@@ -112,9 +106,7 @@ def test_the_log_never_grows_beyond_its_bound() -> None:
 
 
 def web(number: int) -> model.Document:
-    return builders.modify(
-        lambda plain: plain["roles"]["web1"]["params"].update(environment={"N": str(number)})
-    )
+    return builders.modify(lambda plain: plain["roles"]["web1"]["params"].update(environment={"N": str(number)}))
 
 
 def test_a_summary_has_a_line_for_every_server_that_is_concerned() -> None:

@@ -239,9 +239,7 @@ async def test_an_abort_warns_if_it_loses_the_source(is_separable):
     ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
     system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
     await system.apply(source(note="v2", greeting="{var:note}"), auto_revert=True)
-    fix = msgspec.json.decode(
-        source(note="v2", greeting="{var:note}") if is_separable else source(greeting="v2")
-    )
+    fix = msgspec.json.decode(source(note="v2", greeting="{var:note}") if is_separable else source(greeting="v2"))
     fix["roles"]["web1"]["params"]["environment"]["TAX"] = "9%"
     await system.apply(msgspec.json.encode(fix).decode(), urgent=True)
     for dry_run in (True, False):

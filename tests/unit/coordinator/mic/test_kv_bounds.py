@@ -71,7 +71,9 @@ async def test_a_lease_is_ended_by_the_token_that_made_it_or_by_who_may_write_ev
 
 
 async def test_a_read_of_one_key_names_a_revision_from_which_it_can_be_watched() -> None:
-    """It named the key's own, which is forgotten sooner or later: whoever watched from there was told to read again, for ever."""
+    """It named the key's own, which is forgotten sooner or later: whoever watched from there was told to read again,
+    for ever.
+    """
     async with system() as (world, served):
         await world.good(served, V.KV_PUT, K.Put(key="old"))
         for number in range(3):
@@ -266,9 +268,7 @@ async def test_a_large_lease_ends_at_one_revision_for_watches_and_the_quota(
         await world.store.revoke(lease)
         assert [len((await watch.next()).events) for watch in live] == [1, 75]
         assert (await world.good(served, V.KV_USAGE, K.Nothing()))["keys"] == 300
-        watched = await world.good(
-            served, V.KV_WATCH, K.Watch(key="k", prefix=True, revision=after, wait_s=5.0)
-        )
+        watched = await world.good(served, V.KV_WATCH, K.Watch(key="k", prefix=True, revision=after, wait_s=5.0))
         assert [event["item"]["mod_revision"] for event in watched["events"]] == [after] * 600
         assert len((await world.store.scan(b"/kv/")).items) == 300
 

@@ -1,4 +1,6 @@
-"""The coordinator keeps what a waiting site still runs, and hands it to the machine that replaces one of its servers."""
+"""The coordinator keeps what a waiting site still runs, and hands it to the machine that replaces one of
+its servers.
+"""
 
 import msgspec
 import pytest
@@ -36,26 +38,19 @@ async def replace(system, server):
 async def package_of(system, identity):
     request = secret_transfer.sign_request(identity, revision_package.REQUEST, "", 0)
     carried = join_messages.encode(join_messages.RelayedRequest("", request))
-    code, response = await system.at.handle_request(
-        operations.SITE_REVISION.name, messages.ChildKind.IC, carried
-    )
+    code, response = await system.at.handle_request(operations.SITE_REVISION.name, messages.ChildKind.IC, carried)
     return code or msgspec.json.decode(response, type=revision_package.PackageResponse).data
 
 
 def unpacked(system, package):
     content = system.at.ctx.state.content
-    return revision_package.unpack(
-        package, content, signing.Keyring(mic_world.CLUSTER, content.trust.content)
-    )
+    return revision_package.unpack(package, content, signing.Keyring(mic_world.CLUSTER, content.trust.content))
 
 
 async def test_a_new_machine_gets_the_revision_and_the_password_of_the_one_that_it_replaces(system):
     lost = system.identities["n2"]
     await replace(system, "n2")
-    assert (
-        unpacked(system, await package_of(system, system.identities["n2"])).content.version
-        == system.old_version
-    )
+    assert unpacked(system, await package_of(system, system.identities["n2"])).content.version == system.old_version
     assert await system.fetch("n2", system.old) == b"first"
     assert await package_of(system, lost) == "unauthenticated"
 
@@ -65,13 +60,9 @@ async def test_a_server_that_does_not_wait_gets_no_earlier_revision(system):
 
 
 async def test_a_package_with_another_document_is_rejected(system):
-    package = msgspec.msgpack.decode(
-        await package_of(system, system.identities["n1"]), type=revision_package.Package
-    )
+    package = msgspec.msgpack.decode(await package_of(system, system.identities["n1"]), type=revision_package.Package)
     state = system.at.ctx.state
-    newer = msgspec.msgpack.decode(
-        revision_package.pack(state.content, state.body), type=revision_package.Package
-    )
+    newer = msgspec.msgpack.decode(revision_package.pack(state.content, state.body), type=revision_package.Package)
     assert unpacked(system, msgspec.msgpack.encode(package)) is not None
     assert unpacked(system, msgspec.msgpack.encode(msgspec.structs.replace(package, body=newer.body))) is None
     assert unpacked(system, b"no package") is None

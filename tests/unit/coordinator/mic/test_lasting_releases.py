@@ -52,7 +52,7 @@ async def without_branches(chain, sites, wanted, **options):
     assert chain.record.state == "done"
 
 
-# --- changes that alter no existing role ---------------------------------------------------------------------------------
+# --- changes that alter no existing role ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_paused_first", [False, True])
@@ -87,9 +87,7 @@ async def test_a_new_branch_passes_a_staged_rollout_and_leaves_its_timer(chain, 
 async def test_a_new_program_for_several_sites_does_not_skip_the_stages_of_the_document(chain):
     section = {"stages": ["site:a", "rest"], "stage_time": "10m"}
     await chain.change(document("v2", rollout=section), 20)
-    assert (await chain.apply(document("v2", rollout=section, change=with_signs("a1", "b1"))))[
-        0
-    ] == "conflict"
+    assert (await chain.apply(document("v2", rollout=section, change=with_signs("a1", "b1"))))[0] == "conflict"
     assert (await chain.apply(document("v2", rollout=section, change=with_signs("b1"))))[0] == ""
 
 
@@ -101,7 +99,7 @@ async def test_an_abort_names_what_it_undoes_and_what_it_keeps(chain):
     assert [word in note["message"].partition("keeps")[0] for word in ("shop 2", "tax")] == [True, False]
 
 
-# --- owed releases -----------------------------------------------------------------------------------------------------
+# --- owed releases ----------------------------------------------------------------------------------------------------
 
 
 async def test_a_release_that_only_an_offline_branch_owes_can_be_paused(chain):
@@ -131,9 +129,7 @@ async def test_a_late_failure_halts_the_release_until_a_later_one_replaces_it(ch
     assert (chain.versions(), await releases(chain)) == ("v3 v3 v3 v3 v3 v3", [])
 
 
-@pytest.mark.parametrize(
-    "options", [None, {"stages": ("site:a", "rest"), "stage_s": 600.0}], ids=["idle", "staged"]
-)
+@pytest.mark.parametrize("options", [None, {"stages": ("site:a", "rest"), "stage_s": 600.0}], ids=["idle", "staged"])
 async def test_a_late_failure_reverts_the_release_and_keeps_later_changes(chain, options):
     broken = with_shops(d=BROKEN)
     await without_branches(chain, "d", document("v2", change=broken), auto_revert=True)
@@ -190,7 +186,7 @@ async def test_a_freeze_names_the_offline_sites(chain):
         assert response[1]["unreached"] == unreached
 
 
-# --- faults that a change has not caused ---------------------------------------------------------------------------------
+# --- faults that a change has not caused ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("role", ["ica", "shopa1"], ids=["another program", "the changed program"])
@@ -239,7 +235,7 @@ async def test_a_repair_is_evaluated_by_its_own_programs(chain, version, state):
     assert (await active_change(chain))["state"] == state
 
 
-# --- urgent fixes that an offline branch owes ------------------------------------------------------------------------------
+# --- urgent fixes that an offline branch owes -------------------------------------------------------------------------
 
 
 async def run_0_6(chain, *servers):
@@ -350,9 +346,7 @@ async def test_a_release_that_removes_a_program_is_owed_until_the_program_return
 
 async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_a_list_without_its_items(chain):
     def with_arguments(version, *arguments):
-        return document(
-            version, change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments)
-        )
+        return document(version, change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments))
 
     await chain.change(with_arguments("v1", "eu"), 10)
     await without_branches(chain, "d", with_arguments("v2", "--debug", "eu"))
@@ -361,14 +355,10 @@ async def test_a_release_that_changes_the_length_of_a_list_is_replaced_by_a_list
     assert (4, "running") not in await releases(chain)
 
 
-@pytest.mark.parametrize(
-    ("before", "after"), [((), ("--debug",)), (("--debug",), ())], ids=["longer", "shorter"]
-)
+@pytest.mark.parametrize(("before", "after"), [((), ("--debug",)), (("--debug",), ())], ids=["longer", "shorter"])
 async def test_a_later_change_of_another_item_does_not_replace_the_resizing_of_a_list(chain, before, after):
     def with_arguments(*arguments):
-        return document(
-            change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments)
-        )
+        return document(change=lambda plain: plain["templates"]["shop"]["params"]["command"].extend(arguments))
 
     await chain.change(with_arguments(*before, "eu"), 10)
     await without_branches(chain, "d", with_arguments(*after, "eu"))

@@ -79,9 +79,7 @@ async def test_the_site_of_an_older_agent_counts_as_held_because_the_agent_holds
 async def test_derived_holds_are_checked_again_only_after_a_report_of_a_held_server(monkeypatch):
     teams, merges = await with_paused_shop(), []
     merge = transaction.Transaction.for_whole_system
-    monkeypatch.setattr(
-        transaction.Transaction, "for_whole_system", lambda txn: merges.append(txn) or merge(txn)
-    )
+    monkeypatch.setattr(transaction.Transaction, "for_whole_system", lambda txn: merges.append(txn) or merge(txn))
     await teams.run(10)
     assert not merges
     teams.servers["south-a"].runs = dict(teams.servers["north-a"].runs)
@@ -209,9 +207,7 @@ async def test_promoted_standbys_that_do_not_fit_are_counted_in_the_log(chain, m
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.FailoverState).instances = {("a2", "shopa2"): "active"}
     logged = []
-    monkeypatch.setattr(
-        windows, "_LOG", types.SimpleNamespace(warning=lambda _text, **fields: logged.append(fields))
-    )
+    monkeypatch.setattr(windows, "_LOG", types.SimpleNamespace(warning=lambda _text, **fields: logged.append(fields)))
     assert (windows.promoted_servers(chain.ctx), logged) == ((), [{"omitted": 1}])
 
 

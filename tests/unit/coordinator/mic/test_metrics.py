@@ -66,9 +66,7 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     world.clock.now += 20
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(problem,))
     sick = await scraped(world, served)
-    assert (
-        sick['tiercast_servers{state="failed"}'] == sick['tiercast_roles{state="failed",type="process"}'] == 1
-    )
+    assert sick['tiercast_servers{state="failed"}'] == sick['tiercast_roles{state="failed",type="process"}'] == 1
     assert sick['tiercast_program_restarts_total{reason="crash"}'] == 2
     assert sick['tiercast_program_restarts_total{reason="other"}'] == 1
     assert sick['tiercast_site_servers_ready{site="north"}'] == 0
@@ -160,9 +158,9 @@ def test_a_server_names_its_nodes_roles_and_programs() -> None:
     assert shown['tiercast_role_restarts_total{reason="probe",role="web1"}'] == 0
     assert shown['tiercast_role_healthy{role="web1",type="process"}'] == 0
     assert shown['tiercast_role_healthy{role="we\\"b\\n2",type="process"}'] == 1
-    assert own_metrics.counts(
-        NOW, {**histories, "web2": program_messages.History()}
-    ) == measurements.ServerMetrics({"web1": {"crash": 4, "change": 1}}, 1_800_000_000.0)
+    assert own_metrics.counts(NOW, {**histories, "web2": program_messages.History()}) == measurements.ServerMetrics(
+        {"web1": {"crash": 4, "change": 1}}, 1_800_000_000.0
+    )
 
 
 def test_what_the_machine_does_not_tell_is_left_out(tmp_path: Any) -> None:

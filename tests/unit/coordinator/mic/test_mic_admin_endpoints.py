@@ -46,9 +46,7 @@ async def apply_by(
         entry.through.role if entry.through else "",
         msgspec.json.encode(request),
     )
-    code, data = await served.handle_request(
-        Verb.APPLY, messages.ChildKind.WS, msgspec.msgpack.encode(call), entry
-    )
+    code, data = await served.handle_request(Verb.APPLY, messages.ChildKind.WS, msgspec.msgpack.encode(call), entry)
     return code, msgspec.json.decode(data)
 
 
@@ -115,13 +113,9 @@ async def test_an_override_lets_the_change_pass_with_a_warning() -> None:
     assert any(one.startswith("D12: ") and "overridden by ann" in one for one in answer["warnings"])
 
 
-async def ask_through(
-    world: mic_world.World, served: service.Mic, verb: Verb, request: Any, role: str
-) -> Any:
+async def ask_through(world: mic_world.World, served: service.Mic, verb: Verb, request: Any, role: str) -> Any:
     call = base.Call(world.token.text, "10.9.9.9", "", msgspec.json.encode(request))
-    code, data = await served.handle_request(
-        verb, messages.ChildKind.WS, msgspec.msgpack.encode(call), by(role)
-    )
+    code, data = await served.handle_request(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call), by(role))
     assert code == "", data
     return msgspec.json.decode(data)
 
@@ -209,11 +203,7 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
         )
         call = msgspec.msgpack.encode(base.Call(world.token.text, "10.9.9.9", "", b"{}"))
         for link, ends in ((names.LinkId(51), True), (names.LinkId(52), False)):
-            tree.feed(
-                events.ChildConnected(
-                    link, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest)
-                )
-            )
+            tree.feed(events.ChildConnected(link, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest)))
             tree.feed(events.FrameReceived(link, hello))
             tree.feed(events.FrameReceived(link, messages.Ask(1, Verb.MIGRATION, "", True, call)))
             if ends:

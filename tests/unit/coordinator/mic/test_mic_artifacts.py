@@ -42,9 +42,7 @@ class System(branches.Chain):
 
     def packed(self, text):
         folder = self.folder / text
-        source = sources.read(
-            folder if folder.exists() else artifact_trees.write_tree(folder, {"v": text.encode()})
-        )
+        source = sources.read(folder if folder.exists() else artifact_trees.write_tree(folder, {"v": text.encode()}))
         path = artifact_trees.write_pack(self.folder / "pack", source)
         return artifact_trees.digest_of(source), pack.read_pack_id(path), path.read_bytes()
 
@@ -99,16 +97,10 @@ async def test_an_upload_resumes_and_is_checked_against_the_announced_digest(sys
     ):
         request = artifacts.UploadPart(pack=pack_id, size=len(data), offset=offset, data=part)
         assert (await system.ask(Verb.ARTIFACT_UPLOAD, request))[1] == {"received": received}
-    assert (await system.ask(Verb.ARTIFACT_PUT, artifacts.Put(name="x", digest="0" * 64, pack=pack_id)))[
-        0
-    ] == "usage"
-    assert (await system.ask(Verb.ARTIFACT_PUT, artifacts.Put(name="x", digest=digest)))[1][
-        "state"
-    ] == "missing"
+    assert (await system.ask(Verb.ARTIFACT_PUT, artifacts.Put(name="x", digest="0" * 64, pack=pack_id)))[0] == "usage"
+    assert (await system.ask(Verb.ARTIFACT_PUT, artifacts.Put(name="x", digest=digest)))[1]["state"] == "missing"
     assert (await system.ask(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack="../x", size=1)))[0] == "usage"
-    assert (await system.ask(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=2**50)))[
-        0
-    ] == "too_large"
+    assert (await system.ask(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=2**50)))[0] == "too_large"
     assert (await system.put("../x", "3"))[0] == "usage"
 
 
@@ -245,9 +237,7 @@ async def test_a_backup_and_a_download_leave_no_pack_behind(system):
         return await anyio.Path(path).write_bytes(b"store")
 
     folder = system.folder / "backups"
-    await export.enable_backups(
-        system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot)
-    )
+    await export.enable_backups(system.ctx, export.Source(disk.DirectoryDisk(system.folder), folder, snapshot))
     begun = (await system.ask(Verb.BACKUP_BEGIN, backups.Begin()))[1]
     first, second = (one["digest"] for one in begun["artifacts"])
     system.artifact_cache.store.mark_damaged(first)

@@ -43,9 +43,7 @@ async def running(site="north"):
 async def result(world, mic, server="n1", **how):
     with anyio.fail_after(60):
         while True:
-            _, answer = await world.ask(
-                mic, Verb.EXEC_READ, remote.Read(id=ID, offsets={server: 0}, wait_s=5), **how
-            )
+            _, answer = await world.ask(mic, Verb.EXEC_READ, remote.Read(id=ID, offsets={server: 0}, wait_s=5), **how)
             if answer["sessions"][0]["state"] != "running":
                 return answer["sessions"][0]["state"]
 
@@ -134,9 +132,7 @@ async def test_a_document_with_only_a_user_sends_no_order_for_a_role_or_a_port(v
         assert (await world.ask(mic, verb, api_request))[0] == ""
         assert await result(world, mic, key) == "forbidden"
         assert not [sent for sent in tree.sent if getattr(sent.frame, "verb", "").startswith("exec-")]
-        _, sent = await world.ask(
-            mic, Verb.EXEC_SEND, remote.Send(id=ID, servers=(key,), offset=0, data=b"x")
-        )
+        _, sent = await world.ask(mic, Verb.EXEC_SEND, remote.Send(id=ID, servers=(key,), offset=0, data=b"x"))
         assert sent["servers"][key] == {"offset": 0, "closed": True}
 
 
@@ -147,12 +143,8 @@ async def test_the_audit_log_has_the_whole_command_and_its_result_once():
         for _ in range(2):
             assert (await world.ask(mic, Verb.EXEC_START, start))[0] == ""
         await result(world, mic)
-        stored = [
-            await mic.ctx.store.get(keys.audit(number)) for number in range(first, mic.ctx.state.audit_next)
-        ]
-        *started, ended = (
-            msgspec.msgpack.decode(item.value, type=records.AuditEntry).detail for item in stored
-        )
+        stored = [await mic.ctx.store.get(keys.audit(number)) for number in range(first, mic.ctx.state.audit_next)]
+        *started, ended = (msgspec.msgpack.decode(item.value, type=records.AuditEntry).detail for item in stored)
         assert "".join(started).count("é") == 300
         assert started[-1].endswith("\\x1b[2Jlast'")
         assert ended.startswith(f"{ID} on n1 as support: failed (exit code 3): echo")
@@ -160,9 +152,14 @@ async def test_the_audit_log_has_the_whole_command_and_its_result_once():
 
 @pytest.mark.parametrize(
     ("operation", "code", "state"),
-    [("exec-ticket", "not_allowed", "failed"), ("exec-start", "forbidden", "forbidden"), ("exec-start", "lost", "failed"),
-     ("exec-read", "not_started", "offline"), ("exec-read", "no_session", "unknown")],
-)  # fmt: skip
+    [
+        ("exec-ticket", "not_allowed", "failed"),
+        ("exec-start", "forbidden", "forbidden"),
+        ("exec-start", "lost", "failed"),
+        ("exec-read", "not_started", "offline"),
+        ("exec-read", "no_session", "unknown"),
+    ],
+)
 async def test_the_order_to_start_is_never_repeated(operation, code, state):
     async with running() as (world, mic, tree):
         tree.answers[operation] = (code, b"")
@@ -197,9 +194,7 @@ async def test_a_private_file_is_sent_as_an_operation_that_an_older_server_rejec
         document = msgspec.to_builtins(mic.ctx.state.document)
         document["sites"]["north"]["labels"][exec_policy.UPLOAD_LABEL] = "true"
         assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
-        role = next(
-            one.name for one in mic.ctx.state.expanded.by_server["n1"] if one.type not in model.CORE_TYPES
-        )
+        role = next(one.name for one in mic.ctx.state.expanded.by_server["n1"] if one.type not in model.CORE_TYPES)
         tree.answers[operation] = ("not_allowed", b"")
         put = remote.Put(id=ID, role=role, path="x", name="x", size=0, digest="0" * 64, mode=mode)
         assert (await world.ask(mic, Verb.EXEC_PUT, put))[0] == ""
@@ -219,7 +214,5 @@ async def test_a_short_name_selects_the_role_of_each_site_but_only_together_with
         _, selected = await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(role="till", site="*"))
         assert [row["server"] for row in selected["servers"]] == ["c1", "n1"]
         tree.answers[operations.EXEC_RUN.name] = ("", b"")
-        await world.ask(
-            mic, Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",), role="till")
-        )
+        await world.ask(mic, Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",), role="till"))
         assert await result(world, mic) == "failed"

@@ -49,9 +49,7 @@ async def status_of(chain, **request):
 
 
 async def roles_at(chain, site):
-    rows = msgspec.convert(
-        (await chain.ask(base.Verb.ROLES, views.Roles(site=site)))[1], views.RolesView
-    ).roles
+    rows = msgspec.convert((await chain.ask(base.Verb.ROLES, views.Roles(site=site)))[1], views.RolesView).roles
     return {row.role: (condition_text.role_state(row), row.health, row.progress) for row in rows}
 
 
@@ -64,9 +62,7 @@ async def metric(chain, name):
 async def test_a_branch_that_waits_for_its_window_is_healthy_and_ready():
     chain = await waiting_chain()
     view = await status_of(chain)
-    assert ("a", "healthy", "scheduled", "online", "2 of 2", "") in status_summary.site_rows(
-        view, every=False
-    )
+    assert ("a", "healthy", "scheduled", "online", "2 of 2", "") in status_summary.site_rows(view, every=False)
     assert status_summary.overall_state(view) == (
         "scheduled",
         "7/8 servers ready, 1 not installed; 6 servers with a scheduled change",
@@ -137,7 +133,4 @@ async def test_servers_that_a_staged_rollout_has_not_reached_are_scheduled():
 )
 def test_the_health_of_a_server_is_that_of_its_worst_role(level, outcome, serves, health):
     role = messages.RoleAck("shop", level, outcome, serves=serves)
-    assert (
-        role_states.server_health(messages.AckState((1, 2), "", level, outcome, (1, 1), roles=(role,)))
-        == health
-    )
+    assert role_states.server_health(messages.AckState((1, 2), "", level, outcome, (1, 1), roles=(role,))) == health

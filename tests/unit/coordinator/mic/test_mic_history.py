@@ -36,9 +36,7 @@ def hot(greeting: str = "hello") -> model.Document:
     """The plain system with one more role."""
     return builders.modify(
         lambda plain: (
-            plain["roles"].update(
-                {"greet": {"type": "greeter", "params": {"port": 9000, "greeting": greeting}}}
-            ),
+            plain["roles"].update({"greet": {"type": "greeter", "params": {"port": 9000, "greeting": greeting}}}),
             plain["structure"]["north"]["n1"].append("greet"),
         )
     )
@@ -90,9 +88,7 @@ async def test_an_address_in_another_notation_is_unchanged(world: mic_world.Worl
         return builders.modify(
             lambda plain: (
                 plain["servers"]["n1"].update(interfaces={"lan": address}),
-                plain["roles"].update(
-                    greet={"type": "greeter", "params": {"port": 9000, "greeting": greeting}}
-                ),
+                plain["roles"].update(greet={"type": "greeter", "params": {"port": 9000, "greeting": greeting}}),
                 plain["structure"]["north"]["n1"].append("greet"),
             )
         )
@@ -371,9 +367,7 @@ async def test_history_is_paged_newest_first(world: mic_world.World) -> None:
 async def test_old_revisions_go_but_not_the_one_that_a_server_still_holds(world: mic_world.World) -> None:
     served, _ = await world.open()
     past = served.ctx.state
-    many = {
-        number: objects.Record(1, number, "", past.content.digest, 1, "", "", 0.0) for number in range(1, 111)
-    }
+    many = {number: objects.Record(1, number, "", past.content.digest, 1, "", "", 0.0) for number in range(1, 111)}
     full = msgspec.structs.replace(past, records=many)
     operations, after = state.prune_old_revisions(full, frozenset({3}))
     assert sorted(after.records) == [3, *range(11, 111)]
@@ -469,9 +463,7 @@ def test_the_mark_never_falls_and_a_damaged_one_counts_as_one() -> None:
     mark = high_water_mark.HighWater(disk)
     mark.raise_to(high_water_mark.Mark(names.Version(1, 7), names.Serial(1, 9)))
     mark.raise_to(high_water_mark.Mark(names.Version(1, 3), names.Serial(1, 11)))
-    assert high_water_mark.HighWater(disk).mark == high_water_mark.Mark(
-        names.Version(1, 7), names.Serial(1, 11)
-    )
+    assert high_water_mark.HighWater(disk).mark == high_water_mark.Mark(names.Version(1, 7), names.Serial(1, 11))
     disk.files[high_water_mark.NAME] = b"\xff"
     damaged = high_water_mark.HighWater(disk)
     assert isinstance(high_water_mark.evaluate_store(None, damaged, None, None), high_water_mark.Recover)

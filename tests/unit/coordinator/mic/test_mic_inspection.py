@@ -60,16 +60,11 @@ def test_a_changed_value_is_named_by_its_key(prefix: bytes, word: str) -> None:
 def test_missing_and_misplaced_keys_are_reported() -> None:
     held = items()
     without = [item for item in held if not item.key.startswith(consistency_check.BODIES)]
-    assert any(
-        "has no document" in one for one in consistency_check.inspect(without, mic_world.CLUSTER).findings
-    )
+    assert any("has no document" in one for one in consistency_check.inspect(without, mic_world.CLUSTER).findings)
     target = next(item for item in held if item.key == keys.TARGET)
     swapped = [
         port.KeyValue(item.key, target.value, 1, 1, 1) if item.key == keys.revision_record_key(1) else item
         for item in held
     ]
-    assert any(
-        "must be stored under" in one
-        for one in consistency_check.inspect(swapped, mic_world.CLUSTER).findings
-    )
+    assert any("must be stored under" in one for one in consistency_check.inspect(swapped, mic_world.CLUSTER).findings)
     assert consistency_check.inspect(held, names.ClusterId("other")).findings

@@ -77,9 +77,7 @@ class System:
     def orders(self):
         keyring = signing.Keyring(mic_world.CLUSTER, self.mic.ctx.state.content.trust.content)
         asks = [sent.frame for sent in self.tree.sent if isinstance(sent.frame, messages.Ask)]
-        signed = [
-            keyring.verify(ask.data, orders.JOB_KIND) for ask in asks if ask.verb == operations.JOB_START.name
-        ]
+        signed = [keyring.verify(ask.data, orders.JOB_KIND) for ask in asks if ask.verb == operations.JOB_START.name]
         return [msgspec.msgpack.decode(payload, type=orders.JobOrder) for payload in signed]
 
 
@@ -91,23 +89,17 @@ async def test_results_of_an_offline_period_reach_status_events_and_metrics_once
     await system.collect()
     assert (await system.ask(Verb.STATUS))["failed_jobs"] == ["backup-n1"]
     families = {family["name"]: family for family in (await system.ask(Verb.METRICS))["families"]}
-    assert [
-        sample["value"] for sample in families["tiercast_job_last_success_timestamp_seconds"]["samples"]
-    ] == [7.0]
+    assert [sample["value"] for sample in families["tiercast_job_last_success_timestamp_seconds"]["samples"]] == [7.0]
     system.connect("succeeded", "failed", "failed", "succeeded", "timed-out", "succeeded")
     await system.collect()
-    assert await system.events() == [
-        ("n1", state) for state in ("failed", "succeeded", "timed-out", "succeeded")
-    ]
+    assert await system.events() == [("n1", state) for state in ("failed", "succeeded", "timed-out", "succeeded")]
     assert (await system.ask(Verb.STATUS))["failed_jobs"] == []
 
 
 async def test_a_queued_run_survives_a_new_leader_and_is_sent_once_unless_it_has_expired():
     system = await System().begin()
     await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=30))
-    (run,) = (await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600)))[
-        "runs"
-    ]
+    (run,) = (await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600)))["runs"]
     assert run["state"] == "queued"
     await system.change_leader()
     system.connect()
@@ -138,13 +130,8 @@ async def test_the_history_outlives_a_leader_and_a_server_within_its_limits_and_
 async def test_parameters_are_checked_before_any_run_and_stay_with_a_queued_run():
     system = await System().begin()
     for values in ({"dya": "1"}, {"day": "x" * 1025}, {"day": "\0"}):
-        assert (
-            await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), parameters=values))
-            == "refused"
-        )
-    await system.ask(
-        Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600, parameters={"day": "3"})
-    )
+        assert await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), parameters=values)) == "refused"
+    await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600, parameters={"day": "3"}))
     await system.change_leader()
     system.connect()
     await system.collect()
@@ -158,9 +145,7 @@ async def test_an_older_receipt_does_not_replace_the_result_in_a_newer_one():
         job_messages.Run("b", "schedule", 120.0, "failed"),
     )
     for count in (2, 1):
-        report = job_messages.Report(
-            0.0, dict.fromkeys(("backup-n1", "backup-c1"), job_messages.Status(runs[:count]))
-        )
+        report = job_messages.Report(0.0, dict.fromkeys(("backup-n1", "backup-c1"), job_messages.Status(runs[:count])))
         assert await receipts.record_reports(system.mic.ctx, {"n1": report}) == ("backup-n1",)
     history = await system.ask(Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-n1"))
     assert [run["id"] for run in history["runs"]] == ["b", "a"]
@@ -202,15 +187,9 @@ async def test_a_queued_run_is_listed_with_its_requester_and_stays_cancelled_und
     system, token = await queued_by_an_operator()
     ((run,),) = (job["queued"] for job in (await system.ask(Verb.JOBS, token=token))["jobs"])
     assert run["author"] == "local"
-    assert (
-        await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-c1",)), token=token) == "not_found"
-    )
-    assert await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",), id="other")) == {
-        "runs": []
-    }
-    (cancelled,) = (await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",)), token=token))[
-        "runs"
-    ]
+    assert await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-c1",)), token=token) == "not_found"
+    assert await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",), id="other")) == {"runs": []}
+    (cancelled,) = (await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",)), token=token))["runs"]
     assert (cancelled["id"], cancelled["state"]) == (run["id"], "cancelled")
     await system.change_leader()
     system.connect()
@@ -265,9 +244,7 @@ async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
     for verb in routes.BY_VERB.keys() - permissions.AT_SITES - logins:
         assert await ask(verb) == "not_allowed", verb
     assert await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="administrator")) == "usage"
-    await system.ask(
-        Verb.PERSON_ROLE, people.SetRole(name="local", role="operator", sites=people.SiteLimit())
-    )
+    await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="operator", sites=people.SiteLimit()))
     assert len((await ask(Verb.JOBS))["jobs"]) == 2
     assert (await ask(Verb.WHOAMI))["site_limit"] == ""
 
@@ -277,9 +254,7 @@ async def test_a_limit_must_name_known_sites_and_survives_an_export():
     for limit in (people.SiteLimit(site="nrth"), people.SiteLimit(label="region!=nrth")):
         assert await system.ask(Verb.PERSON_ADD, people.AddPerson(name="local", sites=limit)) == "not_found"
     await system.world.add(system.mic, "local", sites=people.SiteLimit(site="north"))
-    exported = msgspec.convert(
-        await system.ask(Verb.DOMAIN_EXPORT, people.ExportDomain(domain="acme")), people.Carried
-    )
+    exported = msgspec.convert(await system.ask(Verb.DOMAIN_EXPORT, people.ExportDomain(domain="acme")), people.Carried)
     await system.ask(Verb.PERSON_REMOVE, people.RemovePerson(name="local", domain="acme"))
     await system.ask(Verb.DOMAIN_IMPORT, people.ImportDomain(file=exported))
     assert (await system.ask(Verb.PEOPLE))["people"][0]["sites"] == {"site": "north", "label": ""}

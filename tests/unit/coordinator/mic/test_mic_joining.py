@@ -59,18 +59,14 @@ class Machine:
         return join_messages.encode(join_messages.RelayedRequest("n1", body))
 
 
-async def line_of(
-    world: mic_world.World, served: service.Mic, server: str = "", ttl_s: float = 3600.0
-) -> str:
+async def line_of(world: mic_world.World, served: service.Mic, server: str = "", ttl_s: float = 3600.0) -> str:
     request = servers.CreateLine(server=server, ttl_s=ttl_s)
     code, made = await world.ask(served, Verb.LINE_CREATE, request)
     assert code == "", made
     return str(made["line"])
 
 
-async def joined(
-    world: mic_world.World, served: service.Mic, server: str = ""
-) -> tuple[Machine, join_messages.Grant]:
+async def joined(world: mic_world.World, served: service.Mic, server: str = "") -> tuple[Machine, join_messages.Grant]:
     machine = Machine(await line_of(world, served, server))
     code, grant = await machine.ask(served)
     assert code == "", grant
@@ -237,9 +233,7 @@ def test_an_expired_a_revoked_and_a_forgotten_line_each_say_so() -> None:
             code, problem = await machine.ask(served)
             assert code == "not_allowed"
             assert word in problem.detail
-        await world.store.commit(
-            commands.Txn((), (commands.delete(join_tokens.PREFIX + old.line.id.encode()),))
-        )
+        await world.store.commit(commands.Txn((), (commands.delete(join_tokens.PREFIX + old.line.id.encode()),)))
         code, problem = await old.ask(served)
         assert (code, problem.detail) == ("not_allowed", "this join token is unknown or was deleted")
 
@@ -322,9 +316,7 @@ def test_lines_are_listed_without_their_secret_and_what_is_stored_holds_none() -
         machine, _ = await joined(world, served, "n2")
         _, open_ = await world.ask(served, Verb.LINES, servers.ListLines())
         _, every = await world.ask(served, Verb.LINES, servers.ListLines(every=True))
-        assert [(one["id"], one["state"], one["server"]) for one in open_["lines"]] == [
-            (line.id, "open", "n1")
-        ]
+        assert [(one["id"], one["state"], one["server"]) for one in open_["lines"]] == [(line.id, "open", "n1")]
         assert {one["state"] for one in every["lines"]} == {"open", "used"}
         held = b"".join(item.key + item.value for item in (await world.store.scan(b"")).items)
         for secret in (line.secret, machine.line.secret):
@@ -378,9 +370,7 @@ def test_an_expelled_server_is_out_and_its_name_is_free() -> None:
         content = served.ctx.state.content
         assert grant.server_id in content.trust.content.revoked
         assert content.admissions[grant.server_id].content.state is State.EXPELLED
-        assert not served.ctx.master.publisher.newest_child_on_server(
-            grant.server_id, messages.ChildKind.SHELL
-        )
+        assert not served.ctx.master.publisher.newest_child_on_server(grant.server_id, messages.ChildKind.SHELL)
         again = servers.Expel(server=grant.server_id)
         assert (await world.ask(served, Verb.EXPEL, again))[0] == ""
         assert (await world.ask(served, Verb.EXPEL, servers.Expel(server="n1")))[0] == "not_found"
@@ -474,9 +464,7 @@ def test_lines_that_cannot_be_used_any_more_make_room_and_open_ones_do_not() -> 
     wall = 1_700_000_000.0
 
     def line(number: int, **changes: Any) -> join_tokens.JoinToken:
-        plain = join_tokens.JoinToken(
-            f"{number:012x}", names.ServerName(""), "admin", wall + number, wall + 3600
-        )
+        plain = join_tokens.JoinToken(f"{number:012x}", names.ServerName(""), "admin", wall + number, wall + 3600)
         return msgspec.structs.replace(plain, **changes)
 
     old = [line(n, expires=wall - 1) for n in range(join_tokens.KEPT)]

@@ -57,9 +57,7 @@ async def test_acks_are_read_and_watched_as_keys_without_a_commit():
         assert msgspec.json.decode(item["value"])["level"] == "none"
         commits = (await at.ctx.store.status()).revision
         tree.ack(mic_world.FIRST)
-        watched = await good(
-            world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=before["revision"] + 1, wait_s=5)
-        )
+        watched = await good(world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=before["revision"] + 1, wait_s=5))
         ack = msgspec.json.decode(watched["events"][-1]["item"]["value"])
         assert item["key"] == f"/acks/{ack['site']}/{ack['server']}"
         assert (ack["sync"], ack["level"], ack["revision"], ack["connected"]) == (
@@ -68,9 +66,7 @@ async def test_acks_are_read_and_watched_as_keys_without_a_commit():
             1,
             True,
         )
-        assert (await at.ctx.store.status()).revision - commits <= 1, (
-            "at most the periodic record of the rollout"
-        )
+        assert (await at.ctx.store.status()).revision - commits <= 1, "at most the periodic record of the rollout"
         assert (await good(world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=1)))["reset"]
 
 
@@ -194,15 +190,12 @@ async def test_the_branch_is_chosen_by_the_state_of_the_keys_at_commit_time() ->
         (("put a/1", "get a/", "put a/2"), False),
     ],
 )
-async def test_a_transaction_that_is_sent_again_reports_its_first_results_or_none(
-    operations, is_known
-) -> None:
+async def test_a_transaction_that_is_sent_again_reports_its_first_results_or_none(operations, is_known) -> None:
     async with served() as (world, at):
         for key in ("a/1", "a/2"):
             await good(world, at, V.KV_PUT, put(key, "old"))
         steps = (
-            K.Operation(op=op, key=key, value="new", prefix=key.endswith("/"))
-            for op, key in map(str.split, operations)
+            K.Operation(op=op, key=key, value="new", prefix=key.endswith("/")) for op, key in map(str.split, operations)
         )
         request = K.Txn(compare=(K.Compare(key="a/1"),), failure=tuple(steps), request="once")
         first = await good(world, at, V.KV_TXN, request)
@@ -287,9 +280,7 @@ async def test_leased_keys_expire_with_the_lease_and_only_user_leases_can_be_rev
     async with served() as (world, at):
         lease = (await good(world, at, V.KV_GRANT, K.Grant(ttl_s=10.0)))["lease"]
         await good(world, at, V.KV_PUT, put("eph", "1", lease=lease))
-        assert [one["lease"] for one in (await good(world, at, V.KV_LEASES, K.Nothing()))["leases"]] == [
-            lease
-        ]
+        assert [one["lease"] for one in (await good(world, at, V.KV_LEASES, K.Nothing()))["leases"]] == [lease]
         await good(world, at, V.KV_KEEPALIVE, K.LeaseAsked(lease=lease))
         await good(world, at, V.KV_REVOKE, K.LeaseAsked(lease=lease))
         assert (await good(world, at, V.KV_GET, K.Range(key="eph")))["items"] == []
@@ -394,9 +385,7 @@ OURS = {b"/kv/app/a", b"/kv/@branch/a", b"/kv/@bran", b"/kv/branch/a"}
         (person(accounts.Rank.ADMINISTRATOR, "acme", "cfg"), set(), set()),
     ],
 )
-def test_the_owner_of_a_key_follows_from_its_name(
-    who: accounts.Person, reads: set[bytes], writes: set[bytes]
-) -> None:
+def test_the_owner_of_a_key_follows_from_its_name(who: accounts.Person, reads: set[bytes], writes: set[bytes]) -> None:
     rights = key_access.Rights(who, "acme")
 
     def may(check: Any, key: bytes) -> bool:

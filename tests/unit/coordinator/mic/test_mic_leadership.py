@@ -47,9 +47,7 @@ class World:
         self.alone = mic_world.Store(self.clock)
 
     async def take(self, store: port.Store, server: names.ServerId = HERE) -> leadership.Leadership:
-        return await leadership.Leadership.acquire(
-            store, leadership.LeadershipEnv(server, self.clock, self.random)
-        )
+        return await leadership.Leadership.acquire(store, leadership.LeadershipEnv(server, self.clock, self.random))
 
 
 def world_of(test: Callable[[World], Coroutine[Any, Any, None]]) -> Callable[[], None]:

@@ -46,9 +46,7 @@ async def test_an_offline_server_keeps_its_last_facts_and_its_disk_warning_under
         (views.Metrics(machines=True), "tiercast_machine_facts_age_seconds", 60),
     ):
         families = {one["name"]: one for one in (await system.ask(base.Verb.METRICS, request))["families"]}
-        assert [(one["labels"]["server"], one["value"]) for one in families[name]["samples"]] == [
-            ("n1", value)
-        ]
+        assert [(one["labels"]["server"], one["value"]) for one in families[name]["samples"]] == [("n1", value)]
 
 
 @pytest.mark.parametrize(
@@ -61,17 +59,13 @@ def test_a_disk_is_low_by_its_share_its_size_and_its_inodes(size_gib, free_gib, 
 
 def test_a_metered_or_large_site_is_polled_less_often():
     facts = machine_facts.Facts(0.0)
-    small, large, metered = (
-        machine_table.interval_s(facts, *site) for site in ((2, 2.0), (20, 2.0), (2, 30.0))
-    )
+    small, large, metered = (machine_table.interval_s(facts, *site) for site in ((2, 2.0), (20, 2.0), (2, 30.0)))
     assert (large / small, metered / small) == pytest.approx((10, 15))
 
 
 def test_a_server_measures_its_machine_and_its_running_programs(tmp_path):
     own = active_state.own_process()
-    orphans.record_main_process(
-        tmp_path, "ended", msgspec.structs.replace(own, start_ticks=own.start_ticks - 1)
-    )
+    orphans.record_main_process(tmp_path, "ended", msgspec.structs.replace(own, start_ticks=own.start_ticks - 1))
     orphans.record_main_process(tmp_path, "shop", own)
     facts = machine_probe.measure(tmp_path, {"shop": tmp_path, "ended": tmp_path}, clock.SystemClock())
     assert operations.MACHINE.decode_response(operations.MACHINE.encode_response(facts)) == facts
@@ -101,12 +95,8 @@ def test_a_read_only_disk_is_a_fault_if_it_should_be_writable(
         (tmp_path / folder).mkdir()
     mount = f"{tmp_path}/shop\\040data"
     (tmp_path / "filesystems").write_text("\text4\n")
-    (tmp_path / "self/mountinfo").write_text(
-        f"1 1 8:1 / {mount} {mount_options} - ext4 /dev/x {disk_options}\n"
-    )
-    (tmp_path / "fstab").write_text(
-        f"# disks\n/dev/x {mount}/ ext4 {fstab_options}\n" if fstab_options else ""
-    )
+    (tmp_path / "self/mountinfo").write_text(f"1 1 8:1 / {mount} {mount_options} - ext4 /dev/x {disk_options}\n")
+    (tmp_path / "fstab").write_text(f"# disks\n/dev/x {mount}/ ext4 {fstab_options}\n" if fstab_options else "")
     monkeypatch.setattr(procfs, "PROC", tmp_path)
     monkeypatch.setattr(machine_probe, "FSTAB", tmp_path / "fstab")
     states = [disk.state for disk in machine_probe.measure(tmp_path, {}, clock.SystemClock()).disks]

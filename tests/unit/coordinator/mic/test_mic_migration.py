@@ -166,9 +166,7 @@ async def test_what_a_mic_of_0_1_0_changes_meanwhile_holds_at_the_end(cluster: C
         await cluster.reconcile()
         cluster.ack()
     assert (await cluster.view()).state == "done"
-    assert cluster.active == builders.modify(
-        lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), GOAL
-    )
+    assert cluster.active == builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"rack": "a"}), GOAL)
 
 
 @with_cluster
@@ -252,8 +250,8 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     reported = (
         f"join token {made['id']} for n5 (valid for 59 m 59 s): use --at 10.1.0.99:7401 on that machine",
         (
-            "contexts with https://10.1.0.11:8443 (contexts that are used before the last step are updated automatically): "
-            "tiercast context servers https://10.1.0.99:8443"
+            "contexts with https://10.1.0.11:8443 (contexts that are used before the last step are updated "
+            "automatically): tiercast context servers https://10.1.0.99:8443"
         ),
     )
     assert all(one in answer["plan_text"] for one in reported)
@@ -304,9 +302,7 @@ async def test_a_rollback_meanwhile_goes_back_to_where_it_began(cluster: Cluster
     await cluster.world.apply(cluster.served, GOAL, steps=-1)
     code, _ = await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback(to=1))
     assert code == "conflict"
-    code, answer = await cluster.world.ask(
-        cluster.served, base.Verb.ROLLBACK, base.Rollback(to=base_revision)
-    )
+    code, answer = await cluster.world.ask(cluster.served, base.Verb.ROLLBACK, base.Rollback(to=base_revision))
     assert code == "", answer
     for _ in range(3):
         cluster.ack()

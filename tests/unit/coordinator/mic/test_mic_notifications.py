@@ -65,9 +65,7 @@ async def hook():
 
 async def notified_chain(planned=1, **listed_receivers):
     label = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
-    chain = await quiet_chain(
-        planned=planned, change=lambda plain: plain["sites"]["central"].update(labels=label)
-    )
+    chain = await quiet_chain(planned=planned, change=lambda plain: plain["sites"]["central"].update(labels=label))
     await watch(chain, 20)
     return chain
 
@@ -81,9 +79,7 @@ async def watch(chain, seconds, tick_s=5):
 
 
 def crash(chain, server):
-    role = messages.RoleAck(
-        f"shop{server}", messages.Level.ACCEPTED, messages.Outcome.FAILED, "crash_loop", CAUSE
-    )
+    role = messages.RoleAck(f"shop{server}", messages.Level.ACCEPTED, messages.Outcome.FAILED, "crash_loop", CAUSE)
     report(chain, server, outcome=messages.Outcome.FAILED, roles=(role,))
 
 
@@ -127,14 +123,11 @@ async def test_one_crash_with_a_waiting_release_and_97_planned_branches_makes_on
 
 async def test_a_team_gets_only_the_problems_of_its_application(hook):
     listed_receivers = {
-        name: {"url": f"{hook.url}{name}", "after": "1s", "applications": [name]}
-        for name in ("shop", "signs")
+        name: {"url": f"{hook.url}{name}", "after": "1s", "applications": [name]} for name in ("shop", "signs")
     }
 
     def declare(plain):
-        plain["sites"]["central"]["labels"] = receivers.label(
-            msgspec.convert(listed_receivers, receivers.Receivers)
-        )
+        plain["sites"]["central"]["labels"] = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
         plain |= {"schema": "tiercast/2", "applications": {"shop": {"templates": ["shop"]}, "signs": {}}}
 
     chain = await branches.Chain().open(branches.document(change=declare))
@@ -253,9 +246,7 @@ async def test_a_rejected_message_arrives_in_its_brief_form(hook):
     crash(chain, "a1")
     await watch(chain, 30)
     (body,) = hook.bodies
-    assert re.fullmatch(
-        r"critical: a: shopa1 on a1 has failed: .* https://[\d.]+:8443/#/role/shopa1", body["text"]
-    )
+    assert re.fullmatch(r"critical: a: shopa1 on a1 has failed: .* https://[\d.]+:8443/#/role/shopa1", body["text"])
     assert "receiver/chat" not in await listed(chain)
 
 
@@ -278,12 +269,8 @@ async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hoo
     assert "does not exist" in (await chain.ask(Verb.NOTIFY_TEST, unconfirmed))[1]["cause"]
     assert (await chain.ask(Verb.NOTIFY_TEST, problems.TestReceiver("ops")))[0] == "not_found"
     put = secrets.Put(name="chat-hook", value=f"\ufeff{hook.url}T0KEN\r\n".encode())
-    await chain.ask(
-        Verb.PERSON_ADD, people.AddPerson(name="otto", role="operator", password="some secret words")
-    )
-    token = (await chain.ask(Verb.TOKEN_CREATE, people.CreateToken(name="otto", scopes=("secrets",))))[1][
-        "token"
-    ]
+    await chain.ask(Verb.PERSON_ADD, people.AddPerson(name="otto", role="operator", password="some secret words"))
+    token = (await chain.ask(Verb.TOKEN_CREATE, people.CreateToken(name="otto", scopes=("secrets",))))[1]["token"]
     assert (await chain.world.ask(chain.mic, Verb.SECRET_PUT, put, token=token))[0] == "not_allowed"
     assert (await chain.ask(Verb.SECRET_PUT, put))[0] == ""
     assert (await chain.ask(Verb.SECRET_REMOVE, secrets.Remove(name="chat-hook")))[0] == "refused"
@@ -304,9 +291,7 @@ async def test_a_secret_url_is_never_shown_and_only_an_administrator_sets_it(hoo
 
 
 def entry(site, noticed, severity="critical", cause="no server of the site is connected"):
-    problem = problems.OpenProblem(
-        site, "site_offline", severity, "it is offline", cause, "tiercast status", site
-    )
+    problem = problems.OpenProblem(site, "site_offline", severity, "it is offline", cause, "tiercast status", site)
     return register.Entry(problem, noticed)
 
 
@@ -327,9 +312,7 @@ def test_a_hundred_branches_that_go_offline_and_return_together_make_one_message
         return [entry(f"b{number}", number * 0.6) for number in range(100) if 0 <= time - number * 0.6 < 500]
 
     (_, first), (_, second) = play({"after": after}, open_at, 700)
-    assert [
-        (len(one.notices), {notice.is_resolved for notice in one.notices}) for one in (first, second)
-    ] == [
+    assert [(len(one.notices), {notice.is_resolved for notice in one.notices}) for one in (first, second)] == [
         (100, {False}),
         (100, {True}),
     ]
@@ -346,9 +329,7 @@ def test_a_short_problem_and_a_mere_warning_are_not_sent_but_an_escalation_is():
         ]
 
     def severities(receiver):
-        return [
-            [one.problem.severity for one in message.notices] for _, message in play(receiver, open_at, 300)
-        ]
+        return [[one.problem.severity for one in message.notices] for _, message in play(receiver, open_at, 300)]
 
     assert (severities({}), severities({"severity": "critical"})) == (
         [["warning"], ["critical"]],
@@ -357,9 +338,7 @@ def test_a_short_problem_and_a_mere_warning_are_not_sent_but_an_escalation_is():
 
 
 def test_a_problem_that_ends_while_the_receiver_is_down_is_still_reported_and_then_resolved():
-    attempts = play(
-        {"after": "0s"}, lambda time: [entry("b1", 0)] * (time < 100), 1300, lambda time: time < 900
-    )
+    attempts = play({"after": "0s"}, lambda time: [entry("b1", 0)] * (time < 100), 1300, lambda time: time < 900)
     assert [time for time, _ in attempts] == [7, 13, 23, 43, 83, 163, 323, 623, 923, 925]
     assert [message.notices[0].is_resolved for _, message in attempts[-2:]] == [False, True]
 
@@ -406,9 +385,7 @@ def test_a_message_that_always_fails_delays_no_later_one_and_stays_a_problem(res
 
 
 def test_a_receiver_that_asks_for_a_pause_gets_nothing_until_then():
-    box = outbox.ReceiverOutbox(
-        "ops", receivers.Receiver("https://hooks.example", after="0s", heartbeat="10s")
-    )
+    box = outbox.ReceiverOutbox("ops", receivers.Receiver("https://hooks.example", after="0s", heartbeat="10s"))
     assert attempt(box, [], 0, lambda _message: outbox.Result("429", pause_s=100))
     attempts = [found[:2] for time in range(1, 105) if (found := attempt(box, [entry("b1", 0)], time))]
     assert (attempts, box.failure) == ([(100, "b1"), (101, "heartbeat")], "")

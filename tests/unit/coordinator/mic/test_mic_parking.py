@@ -1,4 +1,5 @@
-"""Servers that no revision names: where they are is known whatever they are linked to, and a rotation reaches them there.
+"""Servers that no revision names: where they are is known whatever they are linked to, and a rotation reaches them
+there.
 
 Behind an IC they showed as having no link, and kept every rotation open for ever.
 """
@@ -59,12 +60,8 @@ class Site:
     def come(self) -> None:
         admission = self._served.ctx.state.content.admissions[mic_world.FIRST]
         kind = messages.ChildKind.IC
-        hello = messages.Hello(
-            1, mic_world.CLUSTER, kind, "icc1", 1, objects.SerialNumbers(), "", admission.raw, None
-        )
-        self._tree.feed(
-            events.ChildConnected(IC, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest))
-        )
+        hello = messages.Hello(1, mic_world.CLUSTER, kind, "icc1", 1, objects.SerialNumbers(), "", admission.raw, None)
+        self._tree.feed(events.ChildConnected(IC, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest)))
         self._tree.feed(events.FrameReceived(IC, hello))
 
     def tell(self, *rows: messages.Row, full: bool = False) -> None:
@@ -81,9 +78,7 @@ def server_view(served: service.Mic, server: names.ServerId) -> base.ServerView:
     return found
 
 
-async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_and_delays_no_rotation() -> (
-    None
-):
+async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_and_delays_no_rotation() -> None:
     world = mic_world.World()
     async with world.running() as (served, tree):
         site, at = Site(served, tree), served.ctx
@@ -96,10 +91,7 @@ async def test_an_unassigned_server_behind_a_relay_is_shown_connected_responds_a
         site.tell(messages.Row(server, True, None, "certificate expired"))
         shown = server_view(served, server)
         assert shown.linked
-        assert (
-            shown.reason
-            == "certificate expired; not listed in the document; connected through icc1 at central"
-        )
+        assert shown.reason == "certificate expired; not listed in the document; connected through icc1 at central"
         tree.answers["status"] = ("", agent_status.encoded({"accepted": "0.0"}))
         assert (await at.servers.call(operations.STATUS, server, None)).accepted == "0.0"
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
@@ -155,9 +147,7 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         assert served.ctx.master.sightings.route_to(server) is None
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         assert served.ctx.master.sightings.route_to(server) is None
-        assert (
-            await served.ctx.servers.try_call(operations.STATUS, server, None)
-        ).code == requests.UNREACHABLE
+        assert (await served.ctx.servers.try_call(operations.STATUS, server, None)).code == requests.UNREACHABLE
 
 
 async def test_linked_to_mic_itself_it_says_so() -> None:

@@ -203,9 +203,9 @@ async def test_a_server_that_released_and_was_placed_again_has_nothing_of_before
         tree.leave(server)
         tree.feed(events.Tick())
         assert await refused_by(world, served, tree, system()) == ""
-        assert {
-            start: N1 in servers for start, servers in plan.servers_by_oldest_revision(served.ctx).items()
-        } == {4: True}
+        assert {start: N1 in servers for start, servers in plan.servers_by_oldest_revision(served.ctx).items()} == {
+            4: True
+        }
         assert await refused_by(world, served, tree, system(CENTRAL)) == ""
 
 
@@ -230,7 +230,5 @@ def test_the_outline_of_a_document_omits_only_parameters_that_no_rule_reads() ->
     plain = outline.outline(system(NORTH))
     assert outline.outline(system(NORTH, "other")) == plain
     assert outline.outline(system(CENTRAL)) != plain
-    changed = builders.modify(
-        lambda document: document["roles"]["db"]["params"].update(port=1), system(NORTH)
-    )
+    changed = builders.modify(lambda document: document["roles"]["db"]["params"].update(port=1), system(NORTH))
     assert outline.outline(changed) != plain

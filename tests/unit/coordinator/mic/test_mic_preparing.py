@@ -237,8 +237,7 @@ async def seen(world: mic_world.World, at: service.Mic) -> list[tuple[str, str, 
     view = await good(world, at, V.PREPARED, prepare.Look())
     assert sum(view["counts"].values()) == len(view["servers"]) + view["left_out"]
     return [
-        (one["server"], one["state"], [problem["message"] for problem in one["troubles"]])
-        for one in view["servers"]
+        (one["server"], one["state"], [problem["message"] for problem in one["troubles"]]) for one in view["servers"]
     ]
 
 

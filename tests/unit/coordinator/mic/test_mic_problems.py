@@ -43,9 +43,7 @@ async def listed(chain, **request):
 def measure(chain, server, **facts):
     wall = chain.world.clock.wall()
     measured = machine_facts.Facts(**{"now": wall} | facts)
-    chain.ctx.component(machine_table.MachineFactsTable).record_response(
-        chain.agents[server].id, measured, wall, wall
-    )
+    chain.ctx.component(machine_table.MachineFactsTable).record_response(chain.agents[server].id, measured, wall, wall)
 
 
 def report(chain, server, **changes):
@@ -256,9 +254,7 @@ async def test_a_failed_job_and_a_group_without_protection_are_problems():
     groups["db"] = group_states.Group("db", group_states.NO_ACTIVE, "db1 keeps crashing", "a")
     assert (await listed(chain))["group/db"] == "critical"
     groups["db"] = group_states.Group("db", group_states.UNKNOWN, "no instance has reported", "a")
-    assert (await listed(chain))["group/db"] == "critical", (
-        "the site is online, so no other problem replaces this one"
-    )
+    assert (await listed(chain))["group/db"] == "critical", "the site is online, so no other problem replaces this one"
     await chain.set_line("a", is_up=False)
     assert await listed(chain) == {"site_offline/a": "critical"}
 
@@ -270,9 +266,7 @@ async def test_a_standby_that_a_release_restarts_is_no_warning_unless_the_group_
     failover_state = chain.ctx.component(failover.FailoverState)
     instances = [types.SimpleNamespace(server=server, role=f"shop{server}") for server in ("a1", "a2")]
     failover_state.sets["shops"] = (types.SimpleNamespace(instances=instances),)
-    failover_state.groups["shops"] = group_states.Group(
-        "shops", group_states.UNPROTECTED, "shopa2 is not synced", "a"
-    )
+    failover_state.groups["shops"] = group_states.Group("shops", group_states.UNPROTECTED, "shopa2 is not synced", "a")
     not_ready(chain, "a2", messages.NORMAL_START)
     facts = chain.ctx.master.convergence.facts[chain.agents["a2"].id]
     severities = []
@@ -320,18 +314,14 @@ async def test_a_restart_that_waits_for_an_offline_replica_says_so_and_is_a_warn
     chain = await quiet_chain()
     chain.agents["a2"].is_switched_off = True
     await chain.at_utc(22, 200)
-    (server, _) = sorted(
-        (await status_of(chain, site="a", details=True)).sites[0].servers, key=lambda one: one.server
-    )
+    (server, _) = sorted((await status_of(chain, site="a", details=True)).sites[0].servers, key=lambda one: one.server)
     assert "shopa2 on a2 (offline)" in server.reason
     assert await listed(chain, site="a") == {"server_offline/a2": "critical", "server/a1": "warning"}
 
 
 async def test_the_expiring_certificate_of_a_healthy_web_role_reaches_the_list():
     chain, detail = await quiet_chain(), "its HTTPS certificate is valid until 2023-11-20"
-    web = messages.RoleAck(
-        "ws1", messages.Level.READY, messages.Outcome.OK, "certificate_expires", detail, "healthy"
-    )
+    web = messages.RoleAck("ws1", messages.Level.READY, messages.Outcome.OK, "certificate_expires", detail, "healthy")
     assert acks._has_problem(web)
     report(chain, "c1", code=web.code, detail=f"ws1: {detail}", roles=(web,))
     assert await listed(chain) == {"certificate/c1/ws1": "warning"}
@@ -348,9 +338,7 @@ async def test_a_healthy_web_role_that_is_close_to_its_limit_reaches_the_list():
 async def reverted_chain():
     chain = await branches.Chain().open()
     back_up(chain)
-    await chain.change(
-        branches.document(branches.BROKEN), 30, stages=("1", "rest"), stage_s=1.0, auto_revert=True
-    )
+    await chain.change(branches.document(branches.BROKEN), 30, stages=("1", "rest"), stage_s=1.0, auto_revert=True)
     await chain.run(30)
     await tracking.reconcile(chain.ctx)
     return chain

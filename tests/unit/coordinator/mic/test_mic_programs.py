@@ -56,9 +56,7 @@ async def placed() -> tuple[mic_world.World, service.Mic, mic_world.Tree]:
 
 
 def last_ask(tree: mic_world.Tree, verb: str) -> messages.Ask:
-    return [one.frame for one in tree.sent if isinstance(one.frame, messages.Ask) and one.frame.verb == verb][
-        -1
-    ]
+    return [one.frame for one in tree.sent if isinstance(one.frame, messages.Ask) and one.frame.verb == verb][-1]
 
 
 async def test_a_role_is_described_by_its_server_with_its_last_exits_first() -> None:
@@ -147,9 +145,7 @@ async def test_a_request_that_cannot_be_served_is_reported_with_its_cause(
     world, served, tree = await placed()
     if answer is not None:
         tree.answers |= dict.fromkeys((operations.LOG.name, operations.RESTART.name), (answer, b""))
-    kind = {Verb.LOG: programs.ReadLog, Verb.ROLE: programs.DescribeRole, Verb.RESTART: programs.Restart}[
-        verb
-    ]
+    kind = {Verb.LOG: programs.ReadLog, Verb.ROLE: programs.DescribeRole, Verb.RESTART: programs.Restart}[verb]
     got, problem = await world.ask(served, verb, msgspec.convert(fields, kind))
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
@@ -171,9 +167,7 @@ async def test_a_restart_is_audited_and_ordered_by_a_signature_that_counts_once(
         with pytest.raises(errors.ConflictError):
             orders.OrderVerifier(server).accept(raw, orders.KIND, orders.Order, keyring, boot)
     with pytest.raises(errors.SignatureError):
-        orders.OrderVerifier(n1).accept(
-            raw[:-1] + bytes([raw[-1] ^ 1]), orders.KIND, orders.Order, keyring, 1
-        )
+        orders.OrderVerifier(n1).accept(raw[:-1] + bytes([raw[-1] ^ 1]), orders.KIND, orders.Order, keyring, 1)
     code, found = await world.ask(served, Verb.AUDIT)
     assert [one["detail"] for one in found["entries"]][:2] == ["restart of web1 on n1"] * 2
 
@@ -218,7 +212,5 @@ async def test_program_output_needs_the_permission_to_read_logs(rank, visible) -
 
 @pytest.mark.parametrize("status", [1, -9, None])
 def test_the_output_of_a_failed_probe_is_recognised(status) -> None:
-    with_output, without = (
-        captured.Outcome(status, text).describe("probe", 0.5) for text in ("card 4111", "")
-    )
+    with_output, without = (captured.Outcome(status, text).describe("probe", 0.5) for text in ("card 4111", ""))
     assert program_output.without_output(with_output, "detail") == without

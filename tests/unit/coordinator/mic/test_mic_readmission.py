@@ -37,9 +37,7 @@ def test_a_server_that_was_parked_after_the_copy_gets_the_configuration_that_nam
             server = await world.enroll(served, "n1")
             await world.apply(served, builders.document())
             held = served.ctx.state.content.admissions[server].content
-            shown = msgspec.structs.replace(
-                held, seq=held.seq + later, state=State.PARKED, site="", key_digest="k2"
-            )
+            shown = msgspec.structs.replace(held, seq=held.seq + later, state=State.PARKED, site="", key_digest="k2")
             shows(served, tree, shown)
             await mic_world.until(lambda: served.ctx.state.content.admissions[server].content != held)
             new = served.ctx.state.content.admissions[server].content
@@ -74,9 +72,7 @@ def test_a_server_that_replaced_another_after_the_copy_takes_its_name_again() ->
         async with world.running() as (served, tree):
             first = await world.enroll(served, "n1")
             held = served.ctx.state.content.admissions[first].content
-            shows(
-                served, tree, msgspec.structs.replace(held, seq=held.seq + 3, server_id=names.ServerId("new"))
-            )
+            shows(served, tree, msgspec.structs.replace(held, seq=held.seq + 3, server_id=names.ServerId("new")))
             await mic_world.until(lambda: "new" in served.ctx.state.content.admissions)
             assert membership.by_name(served.ctx.state.content)["n1"].server_id == "new"
             assert served.ctx.state.content.admissions[first].content.state is State.EXPELLED

@@ -35,16 +35,12 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
 
             admission = served.ctx.state.content.admissions[server]
             kind, old = messages.ChildKind.SHELL, ack_of(served, 7)
-            hello = messages.Hello(
-                1, mic_world.CLUSTER, kind, "", 1, objects.SerialNumbers(), "", admission.raw, old
-            )
+            hello = messages.Hello(1, mic_world.CLUSTER, kind, "", 1, objects.SerialNumbers(), "", admission.raw, old)
             link = names.LinkId(99)
             tree.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
             tree.feed(events.FrameReceived(link, hello))
             (welcome,) = [
-                send.frame
-                for send in tree.sent
-                if link in send.links and isinstance(send.frame, messages.Welcome)
+                send.frame for send in tree.sent if link in send.links and isinstance(send.frame, messages.Welcome)
             ]
             assert welcome.boot == 2
 

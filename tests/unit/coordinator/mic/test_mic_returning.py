@@ -46,9 +46,7 @@ def test_which_servers_count_as_reconnecting(facts: Any, settled: bool, is_retur
 def move_all_parents(plain: Any) -> None:
     """Everything that n1 knows answers elsewhere."""
     plain["servers"]["c1"]["interfaces"]["lan"] = "10.1.0.99"
-    plain["overrides"] = {
-        rule: {"author": "ada", "reason": "test", "expires": "2023-12-01"} for rule in ("D3", "D12")
-    }
+    plain["overrides"] = {rule: {"author": "ada", "reason": "test", "expires": "2023-12-01"} for rule in ("D3", "D12")}
 
 
 STRANDING = builders.modify(move_all_parents)

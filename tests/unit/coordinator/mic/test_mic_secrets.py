@@ -75,9 +75,10 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
         after = system.at.ctx.state
         assert (code, stored["version"], after.version.revision) == ("", 2, before.version.revision + 1)
         assert after.records[after.version.revision].message == "secret db/north: version 2 (quarterly)"
-        assert {
-            name for name, role in after.expanded.roles.items() if role != before.expanded.roles[name]
-        } == {"web1", "web2"}
+        assert {name for name, role in after.expanded.roles.items() if role != before.expanded.roles[name]} == {
+            "web1",
+            "web2",
+        }
         assert "-> version 2 (" in stored["applied"]["plan_text"]
         assert await states(system) == {"n1": (1, "outdated"), "n2": (1, "outdated")}
         system.obey("n2")
@@ -90,9 +91,7 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
         assert (await system.ask(Verb.DIFF, views.Diff(new=files)))[1]["same"]
 
 
-@pytest.mark.parametrize(
-    ("outcome", "state"), [(messages.Outcome.FAILED, "failed"), (messages.Outcome.OK, "pending")]
-)
+@pytest.mark.parametrize(("outcome", "state"), [(messages.Outcome.FAILED, "failed"), (messages.Outcome.OK, "pending")])
 async def test_the_status_shows_the_old_version_of_a_role_that_fell_back_or_waits(outcome, state):
     async with secret_world.running(b"one") as system:
         old = system.active.pin
@@ -113,9 +112,7 @@ async def test_a_role_that_gets_its_own_secret_causes_no_warning_about_earlier_s
         plain = msgspec.to_builtins(secret_world.document())
         plain["templates"]["client"]["params"]["secrets"]["db"]["from"] = NAME
         plain["roles"]["web2"]["params"] = {"secrets": {"db": {"from": "db/other"}}}
-        code, applied = await system.world.apply(
-            system.at, msgspec.convert(plain, type(secret_world.document()))
-        )
+        code, applied = await system.world.apply(system.at, msgspec.convert(plain, type(secret_world.document())))
         assert (code, [warning for warning in applied["warnings"] if warning.startswith("secrets")]) == (
             "",
             [],
@@ -272,9 +269,9 @@ async def test_a_token_writes_only_below_its_prefix_and_only_an_administrator_re
         assert (await system.put(b"two", "tls/key", how=writer))[0] == "not_allowed"
         assert (await system.put(b"two", "api", how=writer))[1]["hint"].endswith(" secrets:api:rw")
         assert (await system.put(b"three", how=writer, at_once=True))[0] == "not_allowed"
-        assert [
-            row["name"] for row in (await system.ask(Verb.SECRETS, secrets.Query(), **writer))[1]["secrets"]
-        ] == [NAME]
+        assert [row["name"] for row in (await system.ask(Verb.SECRETS, secrets.Query(), **writer))[1]["secrets"]] == [
+            NAME
+        ]
         assert await system.get(**writer) == "not_allowed"
         for how in (
             await token("operator"),
@@ -320,9 +317,7 @@ async def test_a_key_rotation_encrypts_every_value_again_and_old_snapshots_stay_
             secret_values.decrypt(old_key, await chunks.read(ctx.store, prefix), pin)
         assert await system.fetch("n1") == b"one"
         restored = authority.Authority.decode(ctx.deps.authority.encode())
-        assert (
-            secret_values.value_of(secret_values.decrypt(restored.secret_keys()[1], snapshot, pin)) == b"one"
-        )
+        assert secret_values.value_of(secret_values.decrypt(restored.secret_keys()[1], snapshot, pin)) == b"one"
         everything = msgspec.msgpack.encode(system.world.store.commits)
         assert not any(key in everything for key in restored.secret_keys())
 
@@ -358,14 +353,10 @@ async def test_a_role_that_overrides_the_name_in_its_template_gets_its_own_pin()
     async with secret_world.running(b"one") as system:
         await system.put(b"shared", "db/shared")
         await system.put(b"own", "db/own")
-        plain = msgspec.json.decode(
-            msgspec.json.encode(secret_world.document(shops.SERVERS, **{"from": "db/shared"}))
-        )
+        plain = msgspec.json.decode(msgspec.json.encode(secret_world.document(shops.SERVERS, **{"from": "db/shared"})))
         plain["roles"]["web2"]["params"] = {"secrets": {"db": {"from": "db/own"}}}
         plain["roles"]["web3"]["params"] = {"secrets": {"db": None}}
-        assert (await system.world.apply(system.at, msgspec.convert(plain, type(shops.document(80)))))[
-            0
-        ] == ""
+        assert (await system.world.apply(system.at, msgspec.convert(plain, type(shops.document(80)))))[0] == ""
         expanded = system.at.ctx.state.expanded
         values = {
             server: [await system.fetch(server, one) for one in secret_references.of_server(expanded, server)]

@@ -427,9 +427,7 @@ def test_nothing_is_answered_over_a_link_that_the_table_does_not_name(
         served, _ = await world.open()
         for verb in Verb:
             code, _ = await world.ask(served, verb, over=over)
-            assert (code == "not_allowed") == (
-                over not in permissions.accepted_connections(routes.BY_VERB[verb])
-            )
+            assert (code == "not_allowed") == (over not in permissions.accepted_connections(routes.BY_VERB[verb]))
 
     anyio.run(main)
 

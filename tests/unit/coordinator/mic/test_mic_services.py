@@ -36,9 +36,7 @@ class System:
     async def list(self, request=None, **how):
         code, view = await self.world.ask(self.mic, base.Verb.SERVICES, request, **how)
         assert code == ""
-        return [(one["site"], one["server"], one["role"], one["state"]) for one in view["services"]], view[
-            "next"
-        ]
+        return [(one["site"], one["server"], one["role"], one["state"]) for one in view["services"]], view["next"]
 
 
 CENTRAL, NORTH = ("central", "c1", "shop-c1", "unknown"), ("north", "n1", "shop-n1", "ready")

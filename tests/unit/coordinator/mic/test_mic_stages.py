@@ -62,8 +62,7 @@ async def test_the_canary_is_a_server_whose_active_instances_are_not_touched(sta
         shop = shops.Shops(world, at, tree)
         await shop.open()
         at.ctx.component(failover.FailoverState).instances = {
-            (server, f"web{server[1]}"): "synced" if server == standby else "active"
-            for server in shops.SERVERS
+            (server, f"web{server[1]}"): "synced" if server == standby else "active" for server in shops.SERVERS
         } | {(standby, "untouched"): "active"}
         code, answer = await shop.apply(81, "1", "rest")
         assert code == ""
@@ -281,9 +280,7 @@ async def test_as_a_habit_stages_are_left_out_where_they_make_no_sense() -> None
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)
         await shop.open()
-        code, answer = await shop.apply(
-            81, "site:south", "2%", "1", "rest", stages_default=True, dry_run=True
-        )
+        code, answer = await shop.apply(81, "site:south", "2%", "1", "rest", stages_default=True, dry_run=True)
         assert (code, "stage 2%" in answer["plan_text"], "stage 1:" in answer["plan_text"]) == (
             "",
             True,

@@ -1,4 +1,6 @@
-"""The role `mic` while its store moves: every member of the old group ends it, and the process that copied the store is still there."""
+"""The role `mic` while its store moves: every member of the old group ends it, and the process that copied the store is
+still there.
+"""
 
 import errno
 import pathlib
@@ -115,8 +117,6 @@ def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathli
         next_group.lock_directory(layout, wait=True),
         pytest.raises(errors.InUseError, match="is replacing its store"),
     ):
-        next_group.create_and_install_member(
-            layout, names.ClusterId("acme"), names.ServerId("s1"), never, never
-        )
+        next_group.create_and_install_member(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
     with next_group.lock_directory(layout, wait=False):
         pass

@@ -37,9 +37,7 @@ async def served() -> tuple[mic_world.World, service.Mic]:
     plain["structure"]["north"] = {"n1": ["icn1", "web1", "redis1", "moved1", "lone1"], "n2": ["redis2"]}
     code, answer = await world.apply(mic, builders.document())
     assert code == "", answer
-    expanded = expansion.expand(
-        builders.document(**plain)
-    )  # its types are real ones, those of the world are not
+    expanded = expansion.expand(builders.document(**plain))  # its types are real ones, those of the world are not
     mic.ctx.state = msgspec.structs.replace(mic.ctx.state, expanded=expanded)
     return world, mic
 
@@ -57,9 +55,7 @@ def do(mic: service.Mic, redis1: str, redis2: str) -> None:
     ("api_request", "to"),
     [(("cache", "redis2"), "redis2"), (("cache", "n2"), "redis2"), (("moved1", "n2"), "moved1")],
 )
-async def test_a_forced_switchover_needs_only_its_target_and_says_what_may_be_lost(
-    api_request: Any, to: str
-) -> None:
+async def test_a_forced_switchover_needs_only_its_target_and_says_what_may_be_lost(api_request: Any, to: str) -> None:
     world, mic = await served()
     do(mic, "unknown", "stopped")
     code, answer = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*api_request, force=True))
@@ -85,7 +81,12 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
 @pytest.mark.parametrize(
     ("states", "api_request", "code", "words"),
     [
-        (("active", "standby"), ("cache",), "refused", "no standby is synced with redis1 on n1: redis2 on n2 is not synced"),
+        (
+            ("active", "standby"),
+            ("cache",),
+            "refused",
+            "no standby is synced with redis1 on n1: redis2 on n2 is not synced",
+        ),
         (("active", "unknown"), ("cache",), "refused", "redis2 on n2 is offline"),
         (("unknown", "synced"), ("cache",), "refused", "no instance of cache is known to be active"),
         (("active", "synced"), ("cache", "redis1"), "refused", "redis1 on n1 is already active"),
@@ -97,7 +98,7 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
         (("active", "synced"), ("web1",), "refused", "web1 has no standby"),
         (None, ("cache",), "conflict", "does not know yet"),
     ],
-)  # fmt: skip
+)
 async def test_each_refusal_has_its_reason(
     monkeypatch: pytest.MonkeyPatch, states: Any, api_request: Any, code: str, words: str
 ) -> None:
@@ -114,22 +115,15 @@ async def test_each_refusal_has_its_reason(
 async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics() -> None:
     world, mic = await served()
     ctx = mic.ctx
-    group = group_states.Group(
-        "cache", "unprotected", "redis2 on n2 is not synced", "north", "redis1", "n1", ("n1",)
-    )
+    group = group_states.Group("cache", "unprotected", "redis2 on n2 is not synced", "north", "redis1", "n1", ("n1",))
     ctx.component(failover.FailoverState).groups = {
         "group:cache": group,
         "other": group_states.Group("other", "no_active"),
     }
     status = (await world.ask(mic, Verb.STATUS, base.Status()))[1]
     assert [one["group"] for one in status["groups"]] == ["other", "cache"]
-    assert (await world.ask(mic, Verb.STATUS, base.Status(site="north")))[1]["group_counts"] == {
-        "unprotected": 1
-    }
-    assert (
-        lists._with_standby_group(ctx, views.RoleRow("redis2", "process", "", "n2", "north", "ready")).group
-        == group
-    )
+    assert (await world.ask(mic, Verb.STATUS, base.Status(site="north")))[1]["group_counts"] == {"unprotected": 1}
+    assert lists._with_standby_group(ctx, views.RoleRow("redis2", "process", "", "n2", "north", "ready")).group == group
     states = next(metrics._of_groups(ctx)).samples
     assert [(one.labels["group"], one.labels["state"]) for one in states if one.value] == [
         ("other", "no_active"),

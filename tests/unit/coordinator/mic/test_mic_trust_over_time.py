@@ -43,7 +43,7 @@ def admission(served: service.Mic, server: names.ServerId) -> objects.Admission:
     return served.ctx.state.content.admissions[server].content
 
 
-# --- certificates -------------------------------------------------------------------------------------------------------
+# --- certificates -----------------------------------------------------------------------------------------------------
 
 
 async def test_the_same_key_gets_another_certificate_and_nothing_is_written() -> None:
@@ -57,9 +57,7 @@ async def test_the_same_key_gets_another_certificate_and_nothing_is_written() ->
         code, answer = await renewed(served, request)
         assert code == "", answer
         written = [
-            c
-            for c in world.store.commits[before:]
-            if any(b"admission" in getattr(o, "key", b"") for o in c.success)
+            c for c in world.store.commits[before:] if any(b"admission" in getattr(o, "key", b"") for o in c.success)
         ]
         assert written == []
         made = authority.Identity(server, mic_world.CLUSTER, KEY, answer.certificate_pem, answer.ca_pem)
@@ -79,9 +77,7 @@ async def test_both_keys_are_valid_until_the_server_confirms_that_it_uses_the_ne
         held = admission(served, server)
         assert (held.key_digest, held.former) == (public_digest(new), public_digest(KEY))
         assert tree.links[server] in served.ctx.master.publisher.children  # the link of the old key stands
-        shown = mirror.verify(
-            answer.admission, signing.Keyring.from_trusted_bundle(answer.trust, mic_world.CLUSTER)
-        )
+        shown = mirror.verify(answer.admission, signing.Keyring.from_trusted_bundle(answer.trust, mic_world.CLUSTER))
         assert isinstance(shown, mirror.SignedAdmission)
         assert shown.content == held
         code, answer = await renewed(
@@ -90,15 +86,11 @@ async def test_both_keys_are_valid_until_the_server_confirms_that_it_uses_the_ne
         assert code == "", answer
         assert admission(served, server).former == ""
         assert tree.links[server] not in served.ctx.master.publisher.children  # and now it has ended
-        code, _ = await renewed(
-            served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
-        )
+        code, _ = await renewed(served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True))
         assert code == "unauthenticated"
 
 
-@pytest.mark.parametrize(
-    "whose", ["nobody's", "another key's", "the key before's, for a third key", "expelled"]
-)
+@pytest.mark.parametrize("whose", ["nobody's", "another key's", "the key before's, for a third key", "expelled"])
 async def test_a_certificate_is_issued_to_nobody_else(whose: str) -> None:
     world, new, third = mic_world.World(), certificates.new_key(), certificates.new_key()
     async with world.running() as (served, _tree):
@@ -106,17 +98,13 @@ async def test_a_certificate_is_issued_to_nobody_else(whose: str) -> None:
         request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, KEY, uses=True)
         match whose:
             case "nobody's":
-                request = certificate_renewal.request(
-                    mic_world.CLUSTER, names.ServerId("id-x"), KEY, KEY, uses=True
-                )
+                request = certificate_renewal.request(mic_world.CLUSTER, names.ServerId("id-x"), KEY, KEY, uses=True)
             case "another key's":
                 request = certificate_renewal.request(mic_world.CLUSTER, server, new, new, uses=True)
             case "expelled":
                 await revoke.revoke(served.ctx, CALLER, server)
             case _:
-                await renewed(
-                    served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False)
-                )
+                await renewed(served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False))
                 request = certificate_renewal.request(mic_world.CLUSTER, server, KEY, third, uses=False)
         before = served.ctx.state.content
         code, answer = await renewed(served, request)
@@ -133,7 +121,7 @@ async def test_certificates_are_renewed_over_the_links_of_servers_alone(over: st
         assert (await renewed(served, request, over))[0] == "not_allowed"
 
 
-# --- revoked ------------------------------------------------------------------------------------------------------------
+# --- revoked ----------------------------------------------------------------------------------------------------------
 
 
 async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
@@ -154,7 +142,7 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
         assert served.ctx.state.content.trust.content.revoked == (server,)
 
 
-# --- rotation -----------------------------------------------------------------------------------------------------------
+# --- rotation ---------------------------------------------------------------------------------------------------------
 
 
 def says(served: service.Mic, tree: mic_world.Tree, server: names.ServerId, epoch: int) -> None:
@@ -250,9 +238,7 @@ async def test_an_unreachable_member_stops_a_rotation_before_it_begins() -> None
         server = await enrolled(world, served)
         before = served.ctx.state.content
         with pytest.raises(errors.UnreachableError, match="n1"):
-            await rotate_keys.fetch_public_keys(
-                served.ctx, [mic_world.FIRST, server], PUBLICS[mic_world.FIRST]
-            )
+            await rotate_keys.fetch_public_keys(served.ctx, [mic_world.FIRST, server], PUBLICS[mic_world.FIRST])
         tree.connect(server)
         tree.answers["status"] = (
             "",
@@ -288,7 +274,7 @@ async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.Mo
         assert signing.decode_envelope(target.raw).key == served.ctx.signer.key_id
 
 
-# --- what is seen of it ---------------------------------------------------------------------------------------------------
+# --- what is seen of it -----------------------------------------------------------------------------------------------
 
 
 async def test_two_machines_with_one_identity_stand_in_status() -> None:
@@ -363,9 +349,7 @@ async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs
             named = [(one["server"], one["reason"]) for one in glance["remarked"]]
             assert named == ([("c1", f"about {code}")] if code == messages.EXPIRED else [])
             assert glance["remarked_count"] == len(named)
-            assert [one["since_s"] for one in glance["remarked"]] == [None] * len(named), (
-                "since when is not known"
-            )
+            assert [one["since_s"] for one in glance["remarked"]] == [None] * len(named), "since when is not known"
 
 
 async def test_no_more_keys_count_side_by_side_than_a_handshake_can_carry() -> None:
@@ -376,8 +360,4 @@ async def test_no_more_keys_count_side_by_side_than_a_handshake_can_carry() -> N
                 await rotate(served.ctx, PUBLICS, CALLER)
             with pytest.raises(errors.RefusedError, match="too many"):
                 await rotate(served.ctx, PUBLICS, CALLER)
-        assert (
-            rotate_keys.progress(served.ctx).roots
-            == rotate_keys.progress(served.ctx).keys
-            == rotate_keys.AT_A_TIME
-        )
+        assert rotate_keys.progress(served.ctx).roots == rotate_keys.progress(served.ctx).keys == rotate_keys.AT_A_TIME

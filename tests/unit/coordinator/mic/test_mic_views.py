@@ -27,9 +27,7 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "POLL_INTERVAL_S", 0.0)
 
 
-async def placed(
-    world: mic_world.World, served: service.Mic, tree: mic_world.Tree
-) -> dict[str, names.ServerId]:
+async def placed(world: mic_world.World, served: service.Mic, tree: mic_world.Tree) -> dict[str, names.ServerId]:
     """Two sites of one server each, both linked and ready."""
     ids = {"c1": mic_world.FIRST, "n1": await world.enroll(served, "n1")}
     code, answer = await world.apply(served, builders.document())
@@ -156,9 +154,7 @@ async def test_a_healthy_system_has_no_deviations_and_a_sick_one_names_them() ->
     assert (healthy["deviations"], healthy["total"], healthy["coordinator"]) == ([], 0, "active")
     tree.leave(ids["n1"])
     sick = await call(world, served, Verb.STATE, VIEWS.State())
-    assert [(one["site"], one["server"], one["state"]) for one in sick["deviations"]] == [
-        ("north", "n1", "pending")
-    ]
+    assert [(one["site"], one["server"], one["state"]) for one in sick["deviations"]] == [("north", "n1", "pending")]
 
 
 async def test_a_rollout_reports_the_progress_of_every_site_on_request() -> None:
@@ -166,9 +162,7 @@ async def test_a_rollout_reports_the_progress_of_every_site_on_request() -> None
     served, tree = await world.open()
     ids = await placed(world, served, tree)
     tree.leave(ids["n1"])
-    view = await call(
-        world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout, by_site=True)
-    )
+    view = await call(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout, by_site=True))
     assert [(one["site"], one["ready"], one["reachable"], one["asked"]) for one in view["by_site"]] == [
         ("central", 1, 1, 1),
         ("north", 0, 0, 1),
@@ -257,9 +251,7 @@ async def test_a_caller_limited_to_some_sites_sees_nothing_of_the_others(
         ),
     ],
 )
-async def test_an_unknown_name_is_reported_with_similar_names(
-    verb: Verb, what: msgspec.Struct, hint: str
-) -> None:
+async def test_an_unknown_name_is_reported_with_similar_names(verb: Verb, what: msgspec.Struct, hint: str) -> None:
     world = mic_world.World()
     served, tree = await world.open()
     await placed(world, served, tree)
@@ -303,9 +295,7 @@ async def test_whoever_waits_for_events_is_woken_by_one() -> None:
         received: list[Any] = []
 
         async def waits() -> None:
-            received.append(
-                await call(world, served, Verb.EVENTS, VIEWS.Events(after=first["last"], wait_s=20.0))
-            )
+            received.append(await call(world, served, Verb.EVENTS, VIEWS.Events(after=first["last"], wait_s=20.0)))
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(waits)
@@ -316,9 +306,7 @@ async def test_whoever_waits_for_events_is_woken_by_one() -> None:
 
 def snapshot(**changes: Any) -> event_log.Snapshot:
     servers = {
-        names.ServerId(f"s{n}"): event_log.Server(
-            names.ServerName(f"n{n}"), names.SiteName("north"), "converged"
-        )
+        names.ServerId(f"s{n}"): event_log.Server(names.ServerName(f"n{n}"), names.SiteName("north"), "converged")
         for n in range(changes.pop("count", 3))
     }
     plain = event_log.Snapshot(
@@ -372,9 +360,7 @@ async def test_a_difference_names_both_sides_and_what_changes() -> None:
     world = mic_world.World()
     served, tree = await world.open()
     await placed(world, served, tree)
-    response = await call(
-        world, served, Verb.DIFF, VIEWS.Diff(old=base.Source(revision=1), new=base.Source())
-    )
+    response = await call(world, served, Verb.DIFF, VIEWS.Diff(old=base.Source(revision=1), new=base.Source()))
     assert (response["old"], response["new"], response["same"]) == ("revision 1", "revision 2", False)
     assert "to start" in response["text"]
     assert response["difference"]["roles"]
@@ -389,9 +375,7 @@ async def test_a_draft_is_uploaded_once_however_often_it_is_sent() -> None:
     first = await world.ask(served, Verb.UPLOAD, what, request="key")
     assert await world.ask(served, Verb.UPLOAD, what, request="key") == first
     assert len(served.ctx.state.drafts) == 1
-    code, problem = await world.ask(
-        served, Verb.UPLOAD, msgspec.structs.replace(what, message="other"), request="key"
-    )
+    code, problem = await world.ask(served, Verb.UPLOAD, msgspec.structs.replace(what, message="other"), request="key")
     assert (code, "already used for a different request" in problem["detail"]) == ("reused_key", True)
     again, _ = await world.open()
     assert await world.ask(again, Verb.UPLOAD, what, request="key") == first

@@ -13,9 +13,7 @@ SHARED_FAILURE = decide.OwedFailure("a2 failed", is_sole_cause=False)
 
 
 def release(number=1, *, auto_revert=False, **fields):
-    return Record(
-        f"r{number}", "ann", "", 0.0, names.Version(1, number), Policy(auto_revert=auto_revert), **fields
-    )
+    return Record(f"r{number}", "ann", "", 0.0, names.Version(1, number), Policy(auto_revert=auto_revert), **fields)
 
 
 def failing(*failures, **fields):

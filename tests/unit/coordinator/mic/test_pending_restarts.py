@@ -40,9 +40,7 @@ async def test_a_branch_that_returns_after_a_staged_rollout_keeps_a_replica_up(c
 
 async def test_a_revert_at_one_site_leaves_the_window_of_the_others_in_force(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
-    await chain.change(
-        document("v2", change=with_shops(a=BROKEN)), 30, window="11:00-13:00", auto_revert=True
-    )
+    await chain.change(document("v2", change=with_shops(a=BROKEN)), 30, window="11:00-13:00", auto_revert=True)
     assert (chain.record.state, chain.versions()) == ("aborted", "v2 v1 v1 v1 v1 v1")
     await chain.at_utc(21, 200)
     assert chain.versions() == "v2 v2 v2 v2 v1 v1"
@@ -65,9 +63,7 @@ async def test_status_promises_only_the_restart_that_an_offline_branch_knows_of(
     else:
         await chain.change(document("v2"), at_once=True)
     await chain.run(10)
-    expected = (
-        "the waiting revision 3 keeps its schedule" if missed == "revision" else "keeps its earlier schedule"
-    )
+    expected = "the waiting revision 3 keeps its schedule" if missed == "revision" else "keeps its earlier schedule"
     assert expected in (await owed(chain))["b"]
 
 
@@ -76,12 +72,8 @@ async def test_status_plan_and_bundle_say_what_an_offline_branch_owes(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
     await chain.fail_over()
     when = "between 22:00 and 05:00 (Europe/Berlin), one replica at a time"
-    assert await owed(chain) == {
-        "b": f"had not received revision 3 when last seen; once it arrives, it starts {when}"
-    }
-    assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1][
-        "owes"
-    ] == f"will start revision 3 {when}"
+    assert await owed(chain) == {"b": f"had not received revision 3 when last seen; once it arrives, it starts {when}"}
+    assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1]["owes"] == f"will start revision 3 {when}"
     rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True)
     early = [one for one in rehearsal["forecast"]["restarts"] if one["cause"] == "early"]
     assert [(one["sites"], one["offline"]) for one in early] == [(["d"], False), (["b"], True)]
@@ -94,16 +86,12 @@ async def test_healthy_replicas_go_back_in_turn(chain, undo):
     await chain.change(document("v2"), 40, stages=stages, stage_s=1.0, confirm_s=confirm_s)
     assert chain.versions().startswith("v2 v2")
     if undo != "no confirmation":
-        response = await (
-            chain.ask(Verb.ROLLBACK, base.Rollback()) if undo == "rollback" else chain.steer("abort")
-        )
+        response = await (chain.ask(Verb.ROLLBACK, base.Rollback()) if undo == "rollback" else chain.steer("abort"))
         assert response[0] == ""
     assert (await chain.dark_sites(40), chain.versions()) == (set(), OLD)
 
 
-@pytest.mark.parametrize(
-    ("version", "options"), [(BROKEN, {}), ("v2", {"at_once": True})], ids=["failed", "now"]
-)
+@pytest.mark.parametrize(("version", "options"), [(BROKEN, {}), ("v2", {"at_once": True})], ids=["failed", "now"])
 async def test_failed_replicas_go_back_immediately(chain, version, options):
     await chain.change(document(version, rollout={"keep": 1}), 10)
     assert (await chain.ask(Verb.ROLLBACK, base.Rollback(to=2, **options)))[0] == ""
@@ -171,9 +159,7 @@ async def test_a_replica_that_goes_offline_after_the_plan_is_waited_for(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
     chain.agents["a2"].is_switched_off = True
     await chain.run(2 * limits.SILENT_S)
-    assert "waits for shopa2 on a2 (offline)" in restart_queue.describe_replica_wait(
-        chain.ctx, chain.agents["a1"].id
-    )
+    assert "waits for shopa2 on a2 (offline)" in restart_queue.describe_replica_wait(chain.ctx, chain.agents["a1"].id)
     await chain.at_utc(21)
     assert (chain.versions()[:11], chain.waiting) == ("v1 v1 v2 v2", "keep")
     assert (await chain.steer("skip", server="a1"))[0] == ""
@@ -260,16 +246,12 @@ def test_the_list_stays_small_with_a_thousand_sites():
 
 async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenance(chain):
     def breaking(argument):
-        return lambda plain: plain["roles"]["shopb1"].update(
-            params={"command": ["/bin/shop", BROKEN, argument]}
-        )
+        return lambda plain: plain["roles"]["shopb1"].update(params={"command": ["/bin/shop", BROKEN, argument]})
 
     await chain.change(document(change=breaking("old")), 10)
     await chain.ask(Verb.MAINTAIN, holds.Maintain(names=("b1",), seconds=3600))
     await chain.change(document("v2", change=breaking("new")), 0, by="site", stage_s=1.0)
-    assert not pending.changes_of(chain.ctx, chain.ctx.state), (
-        "a relay would make b2 wait for the broken replica"
-    )
+    assert not pending.changes_of(chain.ctx, chain.ctx.state), "a relay would make b2 wait for the broken replica"
     await chain.run(60)
     assert (chain.versions().split()[3], chain.record.state) == ("v2", "done")
 
@@ -322,8 +304,6 @@ async def test_the_queue_reads_the_window_of_a_removed_site_in_its_time_zone(cha
 
 async def test_a_freeze_blocks_the_rollback_of_an_unconfirmed_change(chain):
     await chain.change(document("v2"), 30, keep=1, confirm_s=600.0)
-    assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=3600, site="b", message="stocktaking")))[
-        0
-    ] == ""
+    assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=3600, site="b", message="stocktaking")))[0] == ""
     assert (await chain.ask(Verb.ROLLBACK, base.Rollback(keep=1)))[0] == "refused"
     assert chain.target.unconfirmed is not None

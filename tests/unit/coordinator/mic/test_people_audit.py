@@ -33,15 +33,11 @@ async def page(world: people_world.World, served: service.Mic, **fields: Any) ->
     return answer
 
 
-async def filled(
-    world: people_world.World, served: service.Mic, count: int, verb="kv.put", outcome="ok"
-) -> None:
+async def filled(world: people_world.World, served: service.Mic, count: int, verb="kv.put", outcome="ok") -> None:
     """Many changes, without the verbs that would make them."""
     caller, ctx = context.Caller("filler", "10.0.0.1", verb, ""), served.ctx
     for number in range(count):
-        await ctx.commit(
-            context.Change((), ctx.state, caller=caller, detail=f"change {number}", outcome=outcome)
-        )
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"change {number}", outcome=outcome))
 
 
 @pytest.mark.parametrize(

@@ -77,9 +77,7 @@ async def test_people_of_another_domain_see_the_sites_that_serve_it_and_nothing_
 # --- D7 and D11 -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_role_to_which_something_is_attached_stays_where_it_is_until_that_is_attached_elsewhere() -> (
-    None
-):
+async def test_a_role_to_which_something_is_attached_stays_where_it_is_until_that_is_attached_elsewhere() -> None:
     world, served, _ = await begun()
     assert (await attach(world, served, "web1"))[0] == ""
     away = people_world.moved("web1", "central", "c1")
@@ -156,9 +154,7 @@ async def exported(world: people_world.World, served: service.Mic) -> apitypes_p
     return msgspec.convert(file, apitypes_people.Carried)
 
 
-async def take(
-    world: people_world.World, served: service.Mic, file: apitypes_people.Carried, **more: Any
-) -> Any:
+async def take(world: people_world.World, served: service.Mic, file: apitypes_people.Carried, **more: Any) -> Any:
     how = {key: more.pop(key) for key in ("token",) if key in more}
     return await world.ask(served, Verb.DOMAIN_IMPORT, apitypes_people.ImportDomain(file=file, **more), **how)
 
@@ -189,9 +185,7 @@ async def test_who_is_there_already_and_different_is_named_and_nothing_is_import
     for name in ("bea", "ben"):
         await world.add(served, name, domain=BRANCH)
     file = await exported(world, served)
-    await world.ask(
-        served, Verb.PERSON_ROLE, apitypes_people.SetRole(name="bea", domain=BRANCH, role="operator")
-    )
+    await world.ask(served, Verb.PERSON_ROLE, apitypes_people.SetRole(name="bea", domain=BRANCH, role="operator"))
     bea = await world.new_token(served, "bea", BRANCH)
     await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("ben", BRANCH))
     code, answer = await take(world, served, file)
@@ -212,9 +206,7 @@ async def test_an_import_grants_no_access_elsewhere_and_locks_nobody_out() -> No
     bea = await world.entered(served, "bea", BRANCH, accounts.Rank.ADMINISTRATOR)
     file = await exported(world, served)
     assert (await take(world, served, file, domain="acme", token=bea))[0] == "not_allowed"
-    _, answer = await world.ask(
-        served, Verb.CLAIM, apitypes_people.Claim(name="bea", password=people_world.WORDS)
-    )
+    _, answer = await world.ask(served, Verb.CLAIM, apitypes_people.Claim(name="bea", password=people_world.WORDS))
     lesser = msgspec.structs.replace(file.people[0], role="viewer")
     modified = msgspec.structs.replace(file, people=(lesser,))
     modified = msgspec.structs.replace(modified, digest=domain_export.digest(modified))
@@ -240,7 +232,8 @@ BAD_FILES: dict[str, dict[str, Any]] = {
     "a name that is none": {"people": (apitypes_people.CarriedPerson("a/b", "viewer"),)},
     "a role that is none": {"people": (apitypes_people.CarriedPerson("a", "root"),)},
     "a hash that would take all memory": {
-        "people": (apitypes_people.CarriedPerson("a", "viewer", "$argon2id$v=19$m=9999999,t=9,p=1$" + "A" * 22 + "$" + "A" * 43),)
+        "people": (apitypes_people.CarriedPerson("a", "viewer",
+        "$argon2id$v=19$m=9999999,t=9,p=1$" + "A" * 22 + "$" + "A" * 43),)
     },
     "a role that is not here": {"entities": (apitypes_people.CarriedEntity("users", "web9"),)},
     "too many": {"people": tuple(apitypes_people.CarriedPerson(f"a{n}", "viewer") for n in range(1001))},

@@ -1,4 +1,6 @@
-"""Whom a narrowed token may keep: every verb that lets somebody in, or takes somebody away, by the rank that its scope names."""
+"""Whom a narrowed token may keep: every verb that lets somebody in, or takes somebody away, by the rank that its scope
+names.
+"""
 
 import msgspec
 import pytest
@@ -59,9 +61,7 @@ async def test_lowering_and_revoking_are_for_those_who_could_give_it_back() -> N
     _, listed = await world.ask(served, V.TOKENS, apitypes_people.ListTokens(), token=token)
     ids = {one["name"]: one["id"] for one in listed["tokens"]}
     for name, wanted in (("a-administrator", "not_allowed"), ("a-operator", ""), ("boss", "")):
-        code, answer = await world.ask(
-            served, V.TOKEN_REVOKE, apitypes_people.RevokeToken(ids[name]), token=token
-        )
+        code, answer = await world.ask(served, V.TOKEN_REVOKE, apitypes_people.RevokeToken(ids[name]), token=token)
         assert code == wanted, (name, answer)
 
 
@@ -75,9 +75,7 @@ async def test_a_program_that_is_an_administrator_sets_itself_no_password_by_a_n
     wide = await world.new_token(served, "ci")
     assert (await world.ask(served, V.PERSON_PASSWORD, request, token=wide))[0] == ""
     mine = apitypes_people.SetPassword(password=people_world.OTHER_WORDS, present=NEW_WORDS)
-    assert (await world.ask(served, V.PERSON_PASSWORD, mine, token=narrow))[0] == "", (
-        "whoever knows it may change it"
-    )
+    assert (await world.ask(served, V.PERSON_PASSWORD, mine, token=narrow))[0] == "", "whoever knows it may change it"
 
 
 async def test_a_file_of_a_domain_is_taken_in_and_out_by_those_who_keep_its_people() -> None:

@@ -6,9 +6,7 @@ from coordinator import errors
 from coordinator.domains import accounts, scopes
 
 AREAS = st.sampled_from(["cfg", "kv", "join", "people", "audit"])
-PREFIXES = st.text(st.characters(codec="utf-8", categories=("L", "N", "P")), max_size=20).map(
-    lambda text: f"/{text}"
-)
+PREFIXES = st.text(st.characters(codec="utf-8", categories=("L", "N", "P")), max_size=20).map(lambda text: f"/{text}")
 PLAIN = st.builds(scopes.Scope, AREAS, st.just(""), st.booleans())
 RANKED = st.builds(scopes.Scope, st.just("people"), st.sampled_from(("", *scopes.RANKED["people"])))
 KEYED = st.builds(scopes.Scope, st.just("kv"), PREFIXES, st.booleans())
@@ -48,9 +46,7 @@ def test_a_scope_only_takes_away(held: tuple[scopes.Scope, ...], area: str, writ
     assert scopes.can_access_key((), area, key, writes=writes)
     named = [one for one in held if one.area == area]
     assert scopes.can_access(held, area, writes=writes) <= bool(named)
-    assert scopes.can_access_key(held, area, key, writes=writes) <= scopes.can_access(
-        held, area, writes=writes
-    )
+    assert scopes.can_access_key(held, area, key, writes=writes) <= scopes.can_access(held, area, writes=writes)
     assert scopes.can_access(held, area, writes=True) <= scopes.can_access(held, area, writes=False)
 
 
@@ -76,8 +72,8 @@ def test_a_scope_within_another_keeps_nobody_of_a_higher_rank(
 
 def test_a_scope_names_the_highest_rank_that_it_keeps_by_the_words_of_the_ranks() -> None:
     assert scopes.RANKED["people"] == tuple(one.label for one in accounts.Rank)
-    assert [
-        scopes.highest_rank((scopes.parse(f"people:{one.label}"),), "people") for one in accounts.Rank
-    ] == list(accounts.Rank)
+    assert [scopes.highest_rank((scopes.parse(f"people:{one.label}"),), "people") for one in accounts.Rank] == list(
+        accounts.Rank
+    )
     assert scopes.highest_rank((scopes.parse("people:r"),), "people") == 0
     assert scopes.highest_rank((scopes.parse("cfg"),), "people") == 0

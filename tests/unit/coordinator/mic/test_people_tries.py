@@ -97,9 +97,7 @@ def test_a_clock_that_was_set_back_gives_nothing_back_and_nonsense_is_passed_ove
     held, successor = login_limits.LoginLimiter(), login_limits.LoginLimiter()
     assert [held.take("alice", ATTACKER, 0.0) for _ in range(5)] == [0.0] * 5
     kept = held.snapshot(0.0)
-    successor.restore(
-        login_limits.SavedLimits((*kept.spent, ((), 3.0), (("else", "x"), 3.0)), kept.entered), 0.0, -1e9
-    )
+    successor.restore(login_limits.SavedLimits((*kept.spent, ((), 3.0), (("else", "x"), 3.0)), kept.entered), 0.0, -1e9)
     assert successor.take("alice", ATTACKER, 0.0) == pytest.approx(30.0)
 
 

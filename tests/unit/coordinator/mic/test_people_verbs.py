@@ -164,10 +164,7 @@ async def test_a_user_of_another_domain_cannot_configure_and_the_error_names_bot
     bea = await world.entered(served, "bea", BRANCH, accounts.Rank.ADMINISTRATOR)
     code, answer = await world.apply(served, people_world.without_branch(), token=bea)
     assert code == "not_allowed"
-    assert (
-        answer["detail"]
-        == "only users of the master domain acme may use this operation, but you belong to branch"
-    )
+    assert answer["detail"] == "only users of the master domain acme may use this operation, but you belong to branch"
 
 
 async def test_a_name_is_given_once_per_domain_and_a_repeated_request_is_harmless() -> None:
@@ -329,9 +326,7 @@ async def test_a_domain_has_room_for_so_many_and_no_more(monkeypatch: pytest.Mon
     await world.add(served, "c", password="", domain=BRANCH)
 
 
-async def test_a_store_that_needs_recovery_lets_nobody_change_people_and_still_knows_the_first_secret() -> (
-    None
-):
+async def test_a_store_that_needs_recovery_lets_nobody_change_people_and_still_knows_the_first_secret() -> None:
     world = people_world.World()
     served, _ = await world.begun()
     world.ledger = served.ctx.state.content

@@ -52,9 +52,7 @@ async def test_copies_that_share_a_node_cause_no_warning_without_keep():
 
 
 @pytest.mark.parametrize(("keep_per", "interrupted"), [("", []), ("site", []), ("system", ["shop"])])
-async def test_the_replicas_of_a_site_may_stop_together_if_keep_counts_the_whole_system(
-    keep_per, interrupted
-):
+async def test_the_replicas_of_a_site_may_stop_together_if_keep_counts_the_whole_system(keep_per, interrupted):
     chain = await branches.Chain().open()
     response = await chain.change(branches.document("v2"), 0, keep=1, keep_per=keep_per, dry_run=True)
     assert [group["interrupted"] for group in response["forecast"]["restarts"]] == [interrupted]
@@ -146,8 +144,7 @@ def copies(count, port="800{index}"):
 
 def with_ports(*ports):
     roles = {
-        f"worker-{index}": {"like": "worker", "params": {"ready": {"tcp": port}}}
-        for index, port in enumerate(ports, 1)
+        f"worker-{index}": {"like": "worker", "params": {"ready": {"tcp": port}}} for index, port in enumerate(ports, 1)
     }
     branch = {"roles": roles, "structure": {"a": ["shop", "signs", *roles]}}
     return copies(0, 8000) | {"site_templates": {"branch": branch}}

@@ -51,9 +51,7 @@ async def test_keep_is_in_force_without_a_stage(chain, rollout, options):
     assert (await chain.dark_sites(24), chain.versions()) == (set(), "v1 v1 v2 v2 v1 v1")
 
 
-@pytest.mark.parametrize(
-    ("rollout", "options"), [(None, {}), (PILOT, {"at_once": True})], ids=["plain", "now"]
-)
+@pytest.mark.parametrize(("rollout", "options"), [(None, {}), (PILOT, {"at_once": True})], ids=["plain", "now"])
 async def test_replicas_restart_together_if_nothing_asks_for_keep(chain, rollout, options):
     await chain.change(document("v2", rollout=rollout), 2, **options)
     assert chain.versions() == "v2 v2 v2 v2 v2 v2"

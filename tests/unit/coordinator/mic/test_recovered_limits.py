@@ -23,9 +23,7 @@ async def chain():
 
 
 async def freeze(chain, site):
-    assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site=site, message="stocktaking")))[
-        0
-    ] == ""
+    assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site=site, message="stocktaking")))[0] == ""
 
 
 async def test_freezes_and_thaws_since_the_backup_are_recovered(chain):
@@ -35,19 +33,13 @@ async def test_freezes_and_thaws_since_the_backup_are_recovered(chain):
     await chain.ask(Verb.THAW, holds.Thaw(site="a"))
     await freeze(chain, "d")
     await freeze(chain, "")
-    recovered = recovered_limits.recovered_holds(
-        chain.target, backup, chain.world.clock.wall(), is_backup_older=True
-    )
-    assert {one.subject: one.until for one in recovered} == {
-        one.subject: one.until for one in chain.ctx.state.holds
-    }
+    recovered = recovered_limits.recovered_holds(chain.target, backup, chain.world.clock.wall(), is_backup_older=True)
+    assert {one.subject: one.until for one in recovered} == {one.subject: one.until for one in chain.ctx.state.holds}
     assert [one.site for one in recovered if one.message == "stocktaking"] == ["b"]
 
 
 async def test_a_target_of_release_0_4_0_adds_its_freezes_to_those_of_the_backup(chain):
-    restart_policy = objects.RestartPolicy(
-        "", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",)))
-    )
+    restart_policy = objects.RestartPolicy("", frozen=(objects.Freeze(50.0, ("b",)), objects.Freeze(5.0, ("d",))))
     backup = [records.Hold("freeze", "", "a", 99.0, 0.0, "ann")]
     target = msgspec.structs.replace(chain.target, window=restart_policy)
     recovered = recovered_limits.recovered_holds(target, backup, 10.0, is_backup_older=True)
@@ -92,9 +84,7 @@ async def test_an_abort_is_rejected_if_the_recovery_has_lost_the_previous_revisi
 
 
 @pytest.mark.parametrize(("is_replaced", "keep"), [(True, 2), (False, None)])
-async def test_servers_go_back_with_the_keep_of_the_document_only_from_another_revision(
-    chain, is_replaced, keep
-):
+async def test_servers_go_back_with_the_keep_of_the_document_only_from_another_revision(chain, is_replaced, keep):
     earlier = chain.target.active
     await chain.change(document("v2"), 10)
     restored, guarded = earlier if is_replaced else chain.target.active, document(rollout={"keep": 2})

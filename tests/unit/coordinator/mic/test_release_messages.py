@@ -165,8 +165,7 @@ async def test_a_recovered_revision_is_an_event_of_the_applications_that_it_has_
     if is_in_backup:  # of the generation before
         earlier = {key: one for key, one in state.rollouts.items() if key != entry.id} | {"backup": entry}
         entries |= {
-            key: replace(one, id=key, version=names.Version(0, one.version.revision))
-            for key, one in earlier.items()
+            key: replace(one, id=key, version=names.Version(0, one.version.revision)) for key, one in earlier.items()
         }
     teams.ctx.state = replace(state, rollouts={**state.rollouts, **entries})
     assert (await activations(teams, "shop"))[-1] == revision
@@ -178,9 +177,7 @@ async def test_a_recovered_revision_is_an_event_of_the_applications_that_it_has_
     [("0", {}, False), ("2", {}, True), ("0", {"variables": {"region": "us"}}, True)],
     ids=["overridden", "pinned_to_the_release", "partly_overridden"],
 )
-async def test_a_pin_takes_along_only_a_staged_release_that_its_site_still_gets(
-    pinned, also_changed, is_taken_along
-):
+async def test_a_pin_takes_along_only_a_staged_release_that_its_site_still_gets(pinned, also_changed, is_taken_along):
     teams, release = await teams_with(AT_NIGHT, STAGED), settings(shop=also_changed)
     await teams.change(source("2", "1", AT_NIGHT, STAGED, release))
     pin = settings(shop={"sites": {"north": {"variables": {"shop": pinned}}}})

@@ -78,9 +78,7 @@ def test_active_instances_do_not_make_a_large_stage_too_long_for_a_target():
     canaries, half, _rest = divide(["10%", "50%", "rest"], servers)
     assert not {member.id for member in servers if member.active} & set(canaries.servers)
     sites = {member.id: member.site for member in servers}
-    assert cohorts.fits_in_target(
-        cohorts.encode_early_servers(NEW, {*canaries.servers, *half.servers}, sites)
-    )
+    assert cohorts.fits_in_target(cohorts.encode_early_servers(NEW, {*canaries.servers, *half.servers}, sites))
 
 
 @pytest.mark.parametrize(
@@ -156,23 +154,18 @@ class Fleet:
         return "web", server.site if self.record.policy.keep_per == "site" else ""
 
     def up(self):
-        return Counter(
-            self.key(server) for server in self.servers.values() if server.health is Health.HEALTHY
-        )
+        return Counter(self.key(server) for server in self.servers.values() if server.health is Health.HEALTHY)
 
     def set(self, *ids, **fields):
         self.servers |= {server: replace(self.servers[server], **fields) for server in ids}
 
     def decide(self, now=None):
         servers = {
-            server.id: replace(server, stops=((f"web-{server.name}", "web"),))
-            for server in self.servers.values()
+            server.id: replace(server, stops=((f"web-{server.name}", "web"),)) for server in self.servers.values()
         }
         health = {Health.HEALTHY: "ready", Health.OFFLINE: "offline"}
         replicas = [
-            restart_gate.Replica(
-                *one.stops[0], one.name, one.site, restart_gate.Health(health.get(one.health, "down"))
-            )
+            restart_gate.Replica(*one.stops[0], one.name, one.site, restart_gate.Health(health.get(one.health, "down")))
             for one in servers.values()
         ]
         observed = decide.Observed(servers, replicas, blocked=self.blocked)
@@ -273,9 +266,7 @@ def test_enough_replicas_stay_up(count, keep, by_site, per_site):
     before, actions = fleet.up(), fleet.play(400)
     assert actions[-1] == decide.Activate()
     assert all(fleet.fewest_up[key] >= min(keep, replicas - 1) for key, replicas in before.items())
-    released = [
-        server for action in actions if isinstance(action, decide.Release) for server in action.servers
-    ]
+    released = [server for action in actions if isinstance(action, decide.Release) for server in action.servers]
     assert len(released) == len(set(released))
 
 

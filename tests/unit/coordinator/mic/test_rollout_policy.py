@@ -81,15 +81,11 @@ def expected(kind, options, section):
         "window": merged(options.window, "window", "", unscheduled),
         "confirm": merged(options.confirm_s, "confirm", 0.0),
         "auto_revert": merged(options.auto_revert, "auto_revert", False, "kind" if is_refresh else undone),
-        "keep_per": merged(
-            options.keep_per, "keep_per", "site" if "by" in written and not options.by else ""
-        ),
+        "keep_per": merged(options.keep_per, "keep_per", "site" if "by" in written and not options.by else ""),
     }
     if is_refresh and not given_stages:
         result["stages"] = (), "default"
-    elif not result["stages"][0] and (
-        result["by"][0] == "site" or (kind is Kind.UPGRADE and not options.at_once)
-    ):
+    elif not result["stages"][0] and (result["by"][0] == "site" or (kind is Kind.UPGRADE and not options.at_once)):
         result["stages"] = ("1", "rest"), "default"
     wants_turns = result["stages"][0] or result["window"][0] or options.urgent or options.keep_per
     if options.keep or (options.at_once and not wants_turns):
@@ -154,9 +150,7 @@ def test_every_setting_is_honoured_or_rejected(kind):
         (Kind.DEADLINE, {}, "revert", True, True),
     ],
 )
-def test_the_kind_decides_what_happens_to_waiting_changes(
-    kind, options, restart_kind, respects_windows, forced
-):
+def test_the_kind_decides_what_happens_to_waiting_changes(kind, options, restart_kind, respects_windows, forced):
     result = resolved(kind, **options)
     assert (result.kind, result.respects_windows, result.forced) == (restart_kind, respects_windows, forced)
 
@@ -174,12 +168,19 @@ def test_the_kind_decides_what_happens_to_waiting_changes(
         (Kind.UPGRADE_ROLLBACK, {"keep": 0}, Situation(), {}, "keep", (1, "kind")),
         (Kind.ROTATION, None, Situation(awaited_window=NIGHT), {}, "window", (NIGHT, "kind")),
         (Kind.ROTATION, None, Situation(awaited_window=NIGHT), {"urgent": True}, "window", ("", "default")),
-        (Kind.APPLY, None, Situation(site_windows=frozenset({SUNDAY})), {}, "window", (maintenance_windows.PER_SITE, "document")),
+        (
+            Kind.APPLY,
+            None,
+            Situation(site_windows=frozenset({SUNDAY})),
+            {},
+            "window",
+            (maintenance_windows.PER_SITE, "document"),
+        ),
         (Kind.APPLY, WRITTEN, Situation(site_windows=frozenset({NIGHT})), {}, "window", (NIGHT, "document")),
         (Kind.APPLY, None, Situation(is_mode_0_2=True), {}, "keep_per", ("system", "default")),
         (Kind.APPLY, {"stages": (1,)}, Situation(is_mode_0_2=True), {"confirm_s": 9.0}, "stages", ((), "kind")),
     ],
-)  # fmt: skip
+)
 def test_the_state_of_the_system_supplies_some_values(kind, section, situation, options, name, setting):
     assert actual(resolved(kind, section, situation, **options))[name] == setting
 

@@ -1,4 +1,6 @@
-"""Rollout strategies at the coordinator: auto-revert, sites, windows, replacing a rollout, and what the history says."""
+"""Rollout strategies at the coordinator: auto-revert, sites, windows, replacing a rollout, and what the
+history says.
+"""
 
 import msgspec
 import pytest
@@ -25,9 +27,7 @@ async def chain():
     return await branches.Chain().open()
 
 
-@pytest.mark.parametrize(
-    ("options", "outcome"), [(PILOT, "aborted"), ({}, "failed")], ids=["canary", "plain"]
-)
+@pytest.mark.parametrize(("options", "outcome"), [(PILOT, "aborted"), ({}, "failed")], ids=["canary", "plain"])
 async def test_auto_revert_restores_the_previous_document(chain, options, outcome):
     await chain.change(document(BROKEN), 30, auto_revert=True, **options)
     view = await chain.view()
@@ -242,9 +242,7 @@ async def test_waiting_servers_are_held_back(chain, cause):
 
 
 @pytest.mark.parametrize(("active", "promoted"), [("a1", ()), ("a2", ("a2",))])
-async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(
-    chain, monkeypatch, active, promoted
-):
+async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chain, monkeypatch, active, promoted):
     # The role types of the test world accept no standby commands, so the group bypasses the validation.
     # The applied document therefore lacks the group, which the rules for data would reject.
     monkeypatch.setattr(data_sets, "data_loss_obstacles", lambda *_: ())
@@ -333,9 +331,7 @@ async def test_released_servers_can_read_a_document_with_the_new_settings(chain)
 async def test_validate_rejects_unusable_settings(change):
     world = mic_world.World()
     mic, _ = await world.open()
-    _, verdict = await world.ask(
-        mic, Verb.VALIDATE, base.Validate((mic_world.file(document(change=change)),))
-    )
+    _, verdict = await world.ask(mic, Verb.VALIDATE, base.Validate((mic_world.file(document(change=change)),)))
     assert [finding["rule"] for finding in verdict["findings"]] == ["S19"]
 
 
@@ -350,9 +346,7 @@ async def test_an_urgent_change_replaces_a_paused_rollout(chain):
 
 
 async def test_confirm_uses_the_stages_of_the_document(chain):
-    await chain.change(
-        document("v2", rollout={"stages": [1, "rest"], "stage_time": "20s"}), 10, confirm_s=300.0
-    )
+    await chain.change(document("v2", rollout={"stages": [1, "rest"], "stage_time": "20s"}), 10, confirm_s=300.0)
     assert chain.versions().count("v2") == 1
     await chain.run(60)
     assert (chain.versions(), chain.waiting) == (NEW, "confirmation")

@@ -162,9 +162,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         served.ctx.settled = True
         served.ctx.notifier.notify()
         await mic_world.until(
-            lambda: any(
-                "/private/traces/" in txn and "converged" in txn for txn in map(str, world.store.commits)
-            )
+            lambda: any("/private/traces/" in txn and "converged" in txn for txn in map(str, world.store.commits))
         )
         view = await get_trace(world, served, "2")
         assert (view["state"], view["traceparent"], view["caused_by"]) == (
@@ -197,9 +195,7 @@ async def test_a_rollout_that_is_reached_says_how_long_that_took_and_not_since_w
         served.ctx.settled = True
         served.ctx.notifier.notify()
         await mic_world.until(
-            lambda: any(
-                "/private/traces/" in txn and "reached" in txn for txn in map(str, world.store.commits)
-            )
+            lambda: any("/private/traces/" in txn and "reached" in txn for txn in map(str, world.store.commits))
         )
         world.clock.now += 86_400.0
         code, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout="active"))

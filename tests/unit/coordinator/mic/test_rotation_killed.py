@@ -1,4 +1,6 @@
-"""MIC dies before, or right after, any commit of a rotation: the next one opens the keys that were announced, and ends it."""
+"""MIC dies before, or right after, any commit of a rotation: the next one opens the keys that were announced, and ends
+it.
+"""
 
 import pytest
 
@@ -32,9 +34,7 @@ class Killing:
 
     def point(self, txn: commands.Txn) -> None:
         named = [getattr(one, "key", b"") for one in txn.success]
-        if not any(
-            one.startswith((b"/config/", keys.encrypted_ca_keys_key(mic_world.FIRST))) for one in named
-        ):
+        if not any(one.startswith((b"/config/", keys.encrypted_ca_keys_key(mic_world.FIRST))) for one in named):
             return
         self.points += 1
         if self.points == self.until:

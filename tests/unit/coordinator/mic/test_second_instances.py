@@ -76,9 +76,7 @@ def teams(monkeypatch):
 
 def owed_conditions(teams):
     targets = teams.ctx.convergence.targets
-    return {
-        targets[server].name: one.conditions for server, one in pending.restarts_by_server(teams.ctx).items()
-    }
+    return {targets[server].name: one.conditions for server, one in pending.restarts_by_server(teams.ctx).items()}
 
 
 async def test_both_instances_wait_for_the_window(teams):
@@ -88,9 +86,7 @@ async def test_both_instances_wait_for_the_window(teams):
     )
     assert {one["when"] for one in planned["forecast"]["restarts"]} == {"window"}
     await teams.change(source("2"), **two_teams.NIGHT)
-    assert [teams.servers[name].reported.code for name in ("north-a", "north-b")] == [
-        messages.WINDOW_CLOSED
-    ] * 2
+    assert [teams.servers[name].reported.code for name in ("north-a", "north-b")] == [messages.WINDOW_CLOSED] * 2
     await teams.open_windows("shop", servers=("north-a", "north-b"))
     assert teams.versions("shop") == "2 1 2"
     assert not await teams.releases()

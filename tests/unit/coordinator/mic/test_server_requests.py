@@ -28,9 +28,7 @@ class Site:
         self.pending = {}
         self.link = names.LinkId(1)
         clock, signer = SimpleNamespace(monotonic=lambda: 0.0), SimpleNamespace(sign=lambda _kind, data: data)
-        self.requests = server_requests.ServerRequests(
-            self, clock, self.pending.update, lambda: (signer, 1, 1)
-        )
+        self.requests = server_requests.ServerRequests(self, clock, self.pending.update, lambda: (signer, 1, 1))
 
     def route_to(self, server):
         return self.link

@@ -33,9 +33,7 @@ def with_secret(name):
 
 async def staged_release(*changes, is_declared=True):
     """Return a system in which version 2 of the shop has reached its pilot."""
-    teams = await two_teams.Teams(secret_world.World()).open(
-        source("1", "1", *changes, is_declared=is_declared)
-    )
+    teams = await two_teams.Teams(secret_world.World()).open(source("1", "1", *changes, is_declared=is_declared))
     await teams.change(source("2", "1", *changes, is_declared=is_declared))
     return teams
 
@@ -70,9 +68,7 @@ async def rotate(teams, *patterns, **options):
     ],
     ids=["section", "whole document", "variable of the site", "no applications"],
 )
-async def test_a_pin_keeps_a_branch_out_of_the_staged_release(
-    version_in_file, urgent, change, is_declared, options
-):
+async def test_a_pin_keeps_a_branch_out_of_the_staged_release(version_in_file, urgent, change, is_declared, options):
     teams = await staged_release(NIGHTLY, is_declared=is_declared)
     text = source(version_in_file, "1", NIGHTLY, change, is_declared=is_declared)
     response = await teams.change(text, urgent=urgent, **options)
@@ -266,9 +262,7 @@ async def test_a_waiting_rotation_does_not_delay_the_abort_of_the_release(second
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(0, [1, 2]), (6, [2, 2]), (40, [2, 1])])
-async def test_a_paused_release_holds_back_a_rotation_only_where_the_release_would_start_too(
-    seconds, expected
-):
+async def test_a_paused_release_holds_back_a_rotation_only_where_the_release_would_start_too(seconds, expected):
     teams = await staged_release(NIGHTLY, with_secret("shop"))
     await teams.open_windows("shop", seconds=seconds, servers=("north-a",))
     await teams.steer("pause", **SHOP)

@@ -58,6 +58,5 @@ def holds_by_view(teams):
         (track, name)
         for name in two_teams.PROGRAMS
         for track in (tracks.JOINT, name)
-        if tracks.held_by_other_track(tracks.context_for_track(teams.ctx, track, (name,)))
-        != objects.HeldServers()
+        if tracks.held_by_other_track(tracks.context_for_track(teams.ctx, track, (name,))) != objects.HeldServers()
     }

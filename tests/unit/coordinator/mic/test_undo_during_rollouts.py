@@ -75,9 +75,7 @@ async def test_a_rollback_withdraws_only_the_staged_release_that_came_last(optio
 async def test_the_plan_and_the_dry_run_of_such_a_rollback_describe_the_withdrawal():
     teams = await teams_at_version_2()
     await teams.change(source("3", "2", STAGED))
-    planned = await teams.answer(
-        Verb.PLAN, base.Plan(source=base.Source(), rollback=True, application="shop")
-    )
+    planned = await teams.answer(Verb.PLAN, base.Plan(source=base.Source(), rollback=True, application="shop"))
     tried = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop", dry_run=True))
     assert teams.ctx.state.prepared is not None
     done = await teams.answer(Verb.ROLLBACK, base.Rollback(application="shop"))
@@ -119,9 +117,7 @@ async def test_an_urgent_rollback_undoes_the_hotfix_that_has_passed_a_staged_rel
 
 @pytest.mark.parametrize("is_joint", [False, True])
 @pytest.mark.parametrize("names_revision", [False, True])
-async def test_an_urgent_rollback_undoes_the_active_release_and_passes_the_staged_one(
-    is_joint, names_revision
-):
+async def test_an_urgent_rollback_undoes_the_active_release_and_passes_the_staged_one(is_joint, names_revision):
     teams = await teams_at_version_2()
     extra = settings(shop={"templates": {"shop": {"params": {"environment": {"MODE": "new"}}}}})
     staged = await teams.change(source("2", "2", STAGED, extra, REGION if is_joint else {}), 4)
@@ -178,9 +174,7 @@ async def test_a_rollback_withdraws_the_staged_release_although_a_pin_and_a_new_
     assert teams.versions("shop") == "3 2"
     assert (await roll_back(teams, "shop", **options))[0] == ""
     assert (teams.versions("shop"), teams.ctx.state.prepared) == ("2 2", None)
-    assert yaml.safe_load(await teams.text()) == yaml.safe_load(
-        source("2", "2", STAGED, pin("south", "2"), WEST)
-    )
+    assert yaml.safe_load(await teams.text()) == yaml.safe_load(source("2", "2", STAGED, pin("south", "2"), WEST))
 
 
 async def test_a_rollback_goes_back_beyond_a_pin_without_effect_although_a_branch_has_opened():
@@ -302,9 +296,7 @@ async def chain_with_unconfirmed_migration():
 
 
 @pytest.mark.parametrize("options", [NIGHT, {"stages": ("site:a", "rest")}, {"confirm_s": 60.0}], ids=str)
-@pytest.mark.parametrize(
-    "wanted", [document("v3", hosts={"a2": 40}), document("v2")], ids=["version", "address"]
-)
+@pytest.mark.parametrize("wanted", [document("v3", hosts={"a2": 40}), document("v2")], ids=["version", "address"])
 async def test_a_delayed_change_cannot_leave_an_unconfirmed_migration_without_its_deadline(wanted, options):
     chain = await chain_with_unconfirmed_migration()
     code, error = await chain.apply(wanted, replace=True, steps=-1, **options)
@@ -314,9 +306,7 @@ async def test_a_delayed_change_cannot_leave_an_unconfirmed_migration_without_it
 
 async def test_a_change_replaces_an_unconfirmed_migration_if_it_starts_now_or_keeps_all_its_values():
     chain = await chain_with_unconfirmed_migration()
-    extended = document(
-        "v2", hosts={"a2": 40}, change=lambda plain: plain["sites"]["b"]["labels"].update(x="y")
-    )
+    extended = document("v2", hosts={"a2": 40}, change=lambda plain: plain["sites"]["b"]["labels"].update(x="y"))
     await chain.change(extended, replace=True, dry_run=True, **NIGHT)
     newer = document("v3", hosts={"a2": 40})
     response = await chain.change(newer, replace=True, auto_revert=True, dry_run=True)

@@ -1,4 +1,6 @@
-"""A team's section exists before an administrator places its roles. Meanwhile, no team is blocked and no edit is lost."""
+"""A team's section exists before an administrator places its roles. Meanwhile, no team is blocked and no
+edit is lost.
+"""
 
 import pytest
 
@@ -43,9 +45,7 @@ async def test_a_secret_of_an_application_that_runs_nowhere_does_not_block_anoth
 
 async def test_the_edit_of_a_template_that_no_role_uses_does_not_block_another_team():
     teams = await granted_teams.Teams().open(source("1", "1", without("shop")))
-    await teams.change(
-        section("1", {"templates": {"shop": {"params": {"nice": 5}}}}, name="shop"), application="shop"
-    )
+    await teams.change(section("1", {"templates": {"shop": {"params": {"nice": 5}}}}, name="shop"), application="shop")
     assert (await teams.succeed(*signs_release("2")))["applications"] == ["signs"]
 
 
@@ -62,9 +62,7 @@ async def test_a_release_is_not_dropped_while_the_placement_of_its_roles_is_stag
     staged = {"rollout": rollout}
     teams = await granted_teams.Teams().open(source("1", "1", without("signs"), settings(signs=staged)))
     await teams.change(source("1", "1", settings(signs=staged)))
-    assert "alters roles that the staged rollout" in await teams.refuse(
-        *signs_release("2", staged), "conflict"
-    )
+    assert "alters roles that the staged rollout" in await teams.refuse(*signs_release("2", staged), "conflict")
     await teams.run(80)
     await teams.succeed(*signs_release("2", staged), 80)
     assert teams.versions("signs") == "2 2"

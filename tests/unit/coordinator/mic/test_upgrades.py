@@ -46,9 +46,7 @@ class System(branches.Chain):
         await catalogue.load_records(self.ctx, self.artifact_cache)
 
     def _ack(self, agent):
-        return msgspec.structs.replace(
-            super()._ack(agent), platform="" if agent.name == "b2" else str(PLATFORM)
-        )
+        return msgspec.structs.replace(super()._ack(agent), platform="" if agent.name == "b2" else str(PLATFORM))
 
     async def upload(self, version, **described):
         source, description = release.load_from_folder(
@@ -89,9 +87,7 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     assert (await system.ask(Verb.ROLLBACK, base.Rollback(to=2)))[0] == ""
     assert system.release == "2.0"
     await system.run(20)
-    assert (await system.ask(Verb.ARTIFACT_REMOVE, artifacts.Named(name=f"{release.FAMILY}/1.0")))[
-        0
-    ] == "refused"
+    assert (await system.ask(Verb.ARTIFACT_REMOVE, artifacts.Named(name=f"{release.FAMILY}/1.0")))[0] == "refused"
     assert ((await system.upgrade(rollback=True))[0], system.release) == ("", "1.0")
     assert (await system.upgrade(rollback=True))[0] == "not_found"
     _, view = await system.ask(Verb.UPGRADE_STATUS, upgrades.Look())
@@ -128,9 +124,7 @@ async def test_the_rollback_of_an_upgrade_starts_waiting_changes_in_turn(system)
 
 
 @pytest.mark.parametrize("name", ["tiercast-release/1.0", "tiercast-release/test/1.0"])
-@pytest.mark.parametrize(
-    ("rank", "scope"), [("operator", ()), ("administrator", (scopes.Scope("artifacts"),))]
-)
+@pytest.mark.parametrize(("rank", "scope"), [("operator", ()), ("administrator", (scopes.Scope("artifacts"),))])
 async def test_storing_a_release_requires_the_right_to_upgrade(system, name, rank, scope):
     person = accounts.Person("ci", accounts.rank(rank), "", system.ctx.master_domain, scope)
     with pytest.raises(errors.NotAllowedError):
@@ -169,9 +163,7 @@ async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisi
     role = msgspec.structs.replace(
         active.roles[placed.name], type="process", params={"artifacts": {"app": f"shop/1@sha256:{'b' * 64}"}}
     )
-    users = site_access.ArtifactConsumers(
-        msgspec.structs.replace(active, roles={**active.roles, placed.name: role})
-    )
+    users = site_access.ArtifactConsumers(msgspec.structs.replace(active, roles={**active.roles, placed.name: role}))
     assert [site for site in active.sites if users.is_used_at_site("b" * 64, active, site)] == [placed.site]
     assert not await site_access.may_download(system.ctx, placed.site, "b" * 64)
 
@@ -280,16 +272,12 @@ async def test_the_line_runs_only_what_it_pins_and_downloads_only_with_a_valid_t
     assert not prefix.exists()
 
 
-async def test_the_line_downloads_through_a_proxy_and_the_release_is_compressed_once(
-    system, tmp_path, monkeypatch
-):
+async def test_the_line_downloads_through_a_proxy_and_the_release_is_compressed_once(system, tmp_path, monkeypatch):
     await system.upload("1.0")
     request = servers.CreateLine(server="new", install=True)
     created = msgspec.convert((await system.ask(Verb.LINE_CREATE, request))[1], servers.LineMade)
     heads, compressed, compress = [], [], zlib.compress
-    monkeypatch.setattr(
-        zlib, "compress", lambda data, level: compressed.append(data) or compress(data, level)
-    )
+    monkeypatch.setattr(zlib, "compress", lambda data, level: compressed.append(data) or compress(data, level))
 
     async def tunnel(reader, writer):
         heads.append(await reader.readuntil(b"\r\n\r\n"))

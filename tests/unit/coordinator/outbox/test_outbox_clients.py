@@ -19,7 +19,9 @@ UNKNOWN_FIELD = {"error": "unknown key", "code": "usage"}
 
 @pytest.fixture
 def scripted(tmp_path_factory):
-    """Return a function that starts an agent. For each connection, the agent has a list with the responses to each request."""
+    """Return a function that starts an agent. For each connection, the agent has a list with the responses to each
+    request.
+    """
     place, requests, threads = str(tmp_path_factory.mktemp("run") / "s"), [], []
 
     def serve(connections):

@@ -129,9 +129,5 @@ def test_a_bounded_number_of_groups_tells_the_age_of_the_oldest_entry():
         groups = arrivals.add_group(groups, 1, minute)
     assert len(groups) == arrivals.GROUPS
     for left in (600, 300, 1):
-        assert (
-            0
-            <= 600 - left - arrivals.groups_of_newest_entries(groups, left, 600)[0][0]
-            <= 2 * 600 / arrivals.GROUPS
-        )
+        assert 0 <= 600 - left - arrivals.groups_of_newest_entries(groups, left, 600)[0][0] <= 2 * 600 / arrivals.GROUPS
     assert arrivals.groups_of_newest_entries([], 2, 17.0) == [(17.0, 2)]

@@ -37,9 +37,7 @@ class Server:
 
     async def next_receipt(self):
         keyring = signing.Keyring(mic_world.CLUSTER, self.system.at.ctx.state.content.trust.content)
-        self.receipt = messages.RECEIPT.decode(
-            keyring.verify(await self.receipts.get(), messages.RECEIPT_KIND)
-        )
+        self.receipt = messages.RECEIPT.decode(keyring.verify(await self.receipts.get(), messages.RECEIPT_KIND))
         return self.receipt
 
     def signed(self, numbers=(), report=None, remaining=None, signer="", template=SALES, run=RUN):
@@ -146,9 +144,7 @@ async def test_a_backlog_waits_at_its_server_without_starving_another_and_resume
 async def test_consumers_never_hold_entries_of_one_server_together_and_a_lost_lease_frees_its_entry():
     async with running() as system, session(system, "n2") as server:
         await server.deliver(server.signed([1, 2]))
-        first, second = [
-            (await system.ask(base.Verb.KV_GRANT, kv.Grant(ttl_s=60)))[1]["lease"] for _ in range(2)
-        ]
+        first, second = [(await system.ask(base.Verb.KV_GRANT, kv.Grant(ttl_s=60)))[1]["lease"] for _ in range(2)]
 
         async def take(lease, prefix="sales/", done=""):
             code, answer = await system.ask(base.Verb.KV_TAKE, kv.Take(prefix=prefix, lease=lease, done=done))

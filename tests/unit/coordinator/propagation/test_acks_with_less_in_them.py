@@ -29,9 +29,7 @@ def active_convergence() -> convergence.Convergence:
     return made
 
 
-def receive_ack(
-    made: convergence.Convergence, ack: messages.AckState, link: int = 1
-) -> messages.AckState | None:
+def receive_ack(made: convergence.Convergence, ack: messages.AckState, link: int = 1) -> messages.AckState | None:
     made.row(names.LinkId(link), messages.Row(SERVER, True, ack), 3.0)
     return made.facts[SERVER].ack
 

@@ -48,9 +48,7 @@ HANDOVER, LAST = (
         (record(None), None, None),
     ],
 )
-def test_the_undoing_of_a_standby_waits_until_the_remaining_instance_holds_an_endless_lease(
-    state, of_first, of_second
-):
+def test_the_undoing_of_a_standby_waits_until_the_remaining_instance_holds_an_endless_lease(state, of_first, of_second):
     waits = [departures.pending(state, one.server, WITH_STANDBY, ALONE) for one in (FIRST, SECOND)]
     assert waits == [of_first, of_second]
 
@@ -64,9 +62,7 @@ def test_a_revision_that_keeps_the_set_or_removes_all_of_it_never_waits():
 def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
     announced = record(SECOND).announced_holder()
     active = {
-        NAME: active_references.ActiveInstance(
-            announced.server, announced.role, announced.address, announced.roles
-        )
+        NAME: active_references.ActiveInstance(announced.server, announced.role, announced.address, announced.roles)
     }
     shop = active_references.resolve(ALONE, ALONE.roles["b001-shop1"], active)
     assert shop.references == {"address:b001-pg": "10.1.1.11"}
@@ -74,14 +70,10 @@ def test_a_shop_follows_an_instance_that_its_own_revision_does_not_have():
 
 def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revision():
     def moved(server_name, other):
-        pair = {
-            "templates": {"pg": {"params": {"standby": ["follow"], "synced": ["true"], "standby_on": other}}}
-        }
+        pair = {"templates": {"pg": {"params": {"standby": ["follow"], "synced": ["true"], "standby_on": other}}}}
         roles = {"a": ["ic", "shop1"], "b": ["shop2"]}
         roles[server_name].append("pg")
-        return expansion.expand(
-            source_documents.compiled(pair, {"site_templates": {"branch": {"structure": roles}}})
-        )
+        return expansion.expand(source_documents.compiled(pair, {"site_templates": {"branch": {"structure": roles}}}))
 
     before, after = moved("b", "a"), moved("a", "b")
     members = electorate.members(standby.groups_by_identity(after)["b001-pg"])
@@ -97,9 +89,7 @@ def test_a_move_switches_over_only_once_the_server_of_the_holder_runs_its_revisi
 def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_holder():
     dissolve = "templates: {pg: {group: null, params: {standby: null, synced: null}}}"
     dissolved = expansion.expand(source_documents.compiled(GROUP, dissolve))
-    contacts = {
-        one.server: records.Contact(one.server, f"id-{one.server}", "10.0.0.1") for one in (FIRST, SECOND)
-    }
+    contacts = {one.server: records.Contact(one.server, f"id-{one.server}", "10.0.0.1") for one in (FIRST, SECOND)}
     fleet = electorate.Fleet(contacts, {}, {})
     coordinator = voting.Participant(records.COORDINATOR, 1, records.Vote(record(FIRST)), 0.0)
 
@@ -119,8 +109,6 @@ def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_no
         FIRST: activity.InstanceReport(FIRST.role, "active"),
         SECOND: activity.InstanceReport(SECOND.role, "standby", 0.5),
     }
-    view = evidence.View(
-        {one: evidence.ObservedInstance(report[one], True, True, False, 30.0) for one in report}
-    )
+    view = evidence.View({one: evidence.ObservedInstance(report[one], True, True, False, 30.0) for one in report})
     view = protection.mark_missing_sync_commands(view, expanded)
     assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state

@@ -39,8 +39,7 @@ UNCHECKED = activity.InstanceReport("r2", activity.STANDBY, 0.5, unchecked=True)
 )
 def test_a_standby_without_the_synced_command_must_show_data(own, holder, is_synced):
     assert (
-        comparison.with_verified_sync_state(replace(UNCHECKED, **own), holder, is_listed=False).is_synced
-        == is_synced
+        comparison.with_verified_sync_state(replace(UNCHECKED, **own), holder, is_listed=False).is_synced == is_synced
     )
 
 
@@ -67,9 +66,7 @@ def test_a_missing_synced_command_causes_a_warning():
         ((None, 0.1), None, True, Verdict.OUTDATED, Verdict.OUTDATED),
     ],
 )
-def test_a_holder_whose_data_has_regressed_is_compared_with_its_standby(
-    own, other, is_listed, at_first, in_the_end
-):
+def test_a_holder_whose_data_has_regressed_is_compared_with_its_standby(own, other, is_listed, at_first, in_the_end):
     report = activity.InstanceReport("r1", activity.STOPPED, position=own[0], setback_s=own[1])
     others = (
         {}
@@ -78,8 +75,7 @@ def test_a_holder_whose_data_has_regressed_is_compared_with_its_standby(
     )
     record = RECORD if is_listed else replace(RECORD, synced=())
     verdicts = [
-        comparison.evaluate_regressed_holder(record, report, others, waited_s)
-        for waited_s in (0, comparison.WAIT_S)
+        comparison.evaluate_regressed_holder(record, report, others, waited_s) for waited_s in (0, comparison.WAIT_S)
     ]
     assert verdicts == [at_first, in_the_end]
 
@@ -109,9 +105,7 @@ def test_a_group_without_the_synced_command_is_never_protected(unchecked, state)
 def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
     machine = coordinating.Coordinator(1, {RECORD.name: records.Vote(RECORD)}, 0.0)
     machine.sets_of = {"n1": [RECORD.name]}
-    machine.receive(
-        "n1", 1, machine.message("n1", 1, 0.0), activity.Answer(0.0, (), reports=records.encode(())), 0.0
-    )
+    machine.receive("n1", 1, machine.message("n1", 1, 0.0), activity.Answer(0.0, (), reports=records.encode(())), 0.0)
     voter = machine.participants[RECORD.name]
     assert [voter.view(now).unwritable for now in (1.0, 60.0)] == [{"n1"}, set()]
 
@@ -128,9 +122,7 @@ def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
 )
 def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(params, takes_over):
     role = source_documents.roles()["b001-pg"]
-    storage = active_roles.data_settings(
-        replace(role, params={"standby": ["wait"], **params}), expects_files=False
-    )
+    storage = active_roles.data_settings(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
     reported = replace(UNCHECKED, declares_data=storage.declares_data)
     assert comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced == takes_over
     one = participant("n1", "n2", reported)

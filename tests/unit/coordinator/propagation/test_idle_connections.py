@@ -26,9 +26,7 @@ class Pair:
         admit = publisher.Admit(publisher.Scope.NODE, "n1")
         self.parent = publisher.Publisher(CLUSTER, "n1", content, encoding.BodyCache(), lambda *_: admit)
         taking = object_verifier.Verifier(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
-        self.child = subscriber.Subscriber(
-            subscriber.Me(CLUSTER, messages.ChildKind.NODE, "w", ""), taking, 1
-        )
+        self.child = subscriber.Subscriber(subscriber.Me(CLUSTER, messages.ChildKind.NODE, "w", ""), taking, 1)
         self.now, self.is_cut = now, False
         self.timers, self.beats, self.closed_at = {}, {}, {}
         (dial,) = self.child.set_parents((events.Parent("n1", "socket", 0),), now)
@@ -87,9 +85,7 @@ def test_a_heartbeat_that_has_travelled_with_a_poll_is_not_sent_again():
     assert pair.beats[pair.parent] == [114.0]
 
 
-@pytest.mark.parametrize(
-    ("is_steady", "interval_s"), [(True, limits.HEARTBEAT_S), (False, active_roles.EVERY_S)]
-)
+@pytest.mark.parametrize(("is_steady", "interval_s"), [(True, limits.HEARTBEAT_S), (False, active_roles.EVERY_S)])
 def test_only_a_steady_set_is_polled_at_the_pace_of_the_heartbeats(is_steady, interval_s):
     polls = [0.0]
     for turn in range(400):
@@ -139,9 +135,7 @@ def test_the_parts_of_a_large_response_keep_their_order():
 def test_a_shared_poll_is_valid_once_for_each_agent_that_it_names():
     signer = signing.Signer(CLUSTER, bytes(32))
     body = signing.TrustBody(1, 1, (signing.SigningKey(signer.key_id, signer.public),), ())
-    poll = activity.Decisions(
-        "a", 3, orders.CommandSequenceNumber(1, 1, 1), 0.0, (), reports=b"", others=(("b", 7),)
-    )
+    poll = activity.Decisions("a", 3, orders.CommandSequenceNumber(1, 1, 1), 0.0, (), reports=b"", others=(("b", 7),))
     raw = signer.sign(activity.KIND, msgspec.msgpack.encode(poll))
 
     def accept(agent, boot):

@@ -13,9 +13,7 @@ VERSION, DIGEST, ROLLOUT = names.Version(2, 4), names.Digest("d"), names.Rollout
 def test_a_stale_server_fails_the_rollout_unless_it_keeps_a_newer_revision(seq, expected):
     view, pointer = convergence.Convergence(), objects.RevisionPointer(VERSION.revision, DIGEST)
     view.expect(objects.Target(2, 1, pointer, None, ROLLOUT, 0, recovered=(names.Serial(1, 7),)))
-    view.activate(
-        ROLLOUT, VERSION, DIGEST, {name: convergence.TargetServer(name, name) for name in ("hq", "b1")}, 0.0
-    )
+    view.activate(ROLLOUT, VERSION, DIGEST, {name: convergence.TargetServer(name, name) for name in ("hq", "b1")}, 0.0)
     ready = (messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1))
     held = objects.SerialNumbers(target=names.Serial(1, seq))
     late = messages.AckState(names.Version(1, 5), names.Digest("e"), *ready, code=messages.STALE, holds=held)

@@ -41,9 +41,7 @@ class General(object_verifier.Verifier):
 
 
 def check(body):
-    return (
-        object_verifier.Refusal("invalid", "the document is invalid") if body.endswith(b"invalid") else None
-    )
+    return object_verifier.Refusal("invalid", "the document is invalid") if body.endswith(b"invalid") else None
 
 
 def offer(rng, revision, bodies, base):
@@ -57,9 +55,7 @@ def offer(rng, revision, bodies, base):
     bodies.add(digest, body)
     record = disturbed("record", objects.Record(1, revision, "", digest, len(body), "admin", "", 0.0))
     signed = mirror.SignedRecord(SIGNER.sign("record", objects.encode(record)), record)
-    target = disturbed(
-        "target", objects.Target(1, revision, objects.RevisionPointer(revision, digest), None, "r", 1)
-    )
+    target = disturbed("target", objects.Target(1, revision, objects.RevisionPointer(revision, digest), None, "r", 1))
     raws = (signed.raw, signed_revision.sign_target(SIGNER, target, signed).raw)
     return messages.Offer(raws, disturbed("chunk", bodies.inline(digest, base)))
 
@@ -84,15 +80,7 @@ def test_the_shortcut_and_the_general_path_agree():
                 step = ("on_offer", LINK, offer(rng, revision, bodies, both[0].content.digest))
             fast, general = (getattr(machine, step[0])(*step[1:]) for machine in both)
             assert fast == general, (seed, revision)
-            assert (
-                len(
-                    {
-                        repr((one.content, one.bodies.digests, one.is_busy, one.holding.pointer))
-                        for one in both
-                    }
-                )
-                == 1
-            )
+            assert len({repr((one.content, one.bodies.digests, one.is_busy, one.holding.pointer)) for one in both}) == 1
             stores += [output for output in fast or () if isinstance(output, events.Store)]
             if both[0]._direct is not None:
                 shortcuts["delta" if stores[-1].base else "compressed" if stores[-1].frame else "plain"] += 1

@@ -23,9 +23,7 @@ CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("s1")
 def test_the_error_shows_what_differs(version: names.Version, message: str) -> None:
     raw = authority.create_authority(CLUSTER, 1_800_000_000.0).initial_trust_bundle()
     trust = mirror.SignedTrust(raw, signing.Keyring.from_trusted_bundle(raw, CLUSTER).body)
-    target = objects.Target(
-        2, 9, objects.RevisionPointer(5, names.Digest("d")), None, names.RolloutId("r"), 1
-    )
+    target = objects.Target(2, 9, objects.RevisionPointer(5, names.Digest("d")), None, names.RolloutId("r"), 1)
     content = mirror.Content(trust, mirror.SignedTarget(b"", target))
     receiver = object_verifier.Verifier(content, encoding.BodyCache(), CLUSTER, lambda _body: None)
     serial, servers = names.Serial(version.generation, 7), {SERVER: names.ServerName("n1")}

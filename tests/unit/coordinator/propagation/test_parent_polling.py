@@ -18,9 +18,7 @@ class Child:
 
     def __init__(self, peer: str, theirs: int) -> None:
         trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-        taking = object_verifier.Verifier(
-            mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
-        )
+        taking = object_verifier.Verifier(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
         me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId("n1"))
         self.machine = subscriber.Subscriber(me, taking, 1)
         self.numbers = objects.SerialNumbers(names.Serial(1, theirs) if theirs else names.NO_SERIAL)

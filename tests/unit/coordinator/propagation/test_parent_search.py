@@ -64,8 +64,6 @@ def test_streams_follow_the_parent_and_avoid_a_relay_without_a_line():
         return [[address for address, _port in group] for group in groups]
 
     assert order(second) == [["second", "first"], ["coordinator"]]
-    assert order(coordinator) == [["first", "second"], ["coordinator"]], (
-        "a restarting relay is worth waiting for"
-    )
+    assert order(coordinator) == [["first", "second"], ["coordinator"]], "a restarting relay is worth waiting for"
     assert order(second, {first}) == [["second"], ["coordinator", "first"]]
     assert order(coordinator, {first, second}) == [["coordinator"], ["first", "second"]]

@@ -54,9 +54,7 @@ class Tier:
 
     def activates(self, pointer: objects.RevisionPointer) -> messages.Offer:
         record = objects.Record(1, pointer.revision, "", pointer.digest, pointer.size_bytes, "a", "", 0.0)
-        self.target = msgspec.structs.replace(
-            self.target, seq=self.target.seq + 1, active=pointer, prepared=None
-        )
+        self.target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, active=pointer, prepared=None)
         signed = MADE.sign(objects.Kind.RECORD, record), MADE.sign(objects.Kind.TARGET, self.target)
         return messages.Offer(signed, None)
 
@@ -178,15 +176,11 @@ def test_a_large_body_is_validated_in_a_thread_and_a_late_verdict_is_ignored() -
     tier.takes(tier.moves(prepared=first))
     assert (holding_status(tier), len(tier.validations)) == (("coming", []), 1)
     tier.takes(tier.moves(prepared=second))
-    tier.settle(
-        tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here"))
-    )
+    tier.settle(tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
     assert holding_status(tier) == ("coming", [])
     tier.settle(tier.verifier.on_validated(second.digest, None))
     assert holding_status(tier) == ("held", [])
-    tier.settle(
-        tier.verifier.on_validated(second.digest, prepared_body.Refusal("invalid_document", "said twice"))
-    )
+    tier.settle(tier.verifier.on_validated(second.digest, prepared_body.Refusal("invalid_document", "said twice")))
     assert holding_status(tier) == ("held", [])
 
 
@@ -195,9 +189,7 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
     tier.validations = []
     first = tier.pointer("first", 2)
     tier.takes(tier.moves(prepared=first))
-    tier.settle(
-        tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here"))
-    )
+    tier.settle(tier.verifier.on_validated(first.digest, prepared_body.Refusal("invalid_document", "not here")))
     beats(tier, 2 * prepared_body.AGAIN_BEATS)
     assert holding_status(tier) == ("refused", ["invalid_document"])
     tier.verifier.allow_refetch()
@@ -208,9 +200,7 @@ def test_a_body_that_the_tier_rejected_is_accepted_after_a_retry() -> None:
 
 def test_an_oversized_body_and_a_mismatching_body_are_reported() -> None:
     tier = Tier()
-    tier.takes(
-        tier.moves(prepared=objects.RevisionPointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1))
-    )
+    tier.takes(tier.moves(prepared=objects.RevisionPointer(2, names.Digest("a" * 64), limits.DOCUMENT_BYTES + 1)))
     assert holding_status(tier) == ("refused", ["too_large"])
     tier.verifier.allow_refetch()
     assert holding_status(tier) == ("refused", ["too_large"])
@@ -235,9 +225,7 @@ def test_a_full_disk_rejects_the_active_revision_with_a_reason_and_accepts_it_on
     offer = tier.activates(tier.pointer("first", 2))
     (store, *_) = [one for one in pulled(tier, offer) if isinstance(one, events.Store)]
     (refused,) = [
-        one
-        for one in tier.verifier.on_stored(store.ticket, "full")
-        if isinstance(one, object_verifier.Refused)
+        one for one in tier.verifier.on_stored(store.ticket, "full") if isinstance(one, object_verifier.Refused)
     ]
     assert (refused.version.revision, refused.refusal.code) == (2, prepared_body.DISK_FULL)
     assert tier.verifier.content.version.revision == 1

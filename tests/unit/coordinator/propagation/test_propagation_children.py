@@ -39,9 +39,7 @@ class Parent:
     ) -> tuple[publisher.Output, ...]:
         self.links += 1
         link = names.LinkId(self.links)
-        hello = messages.Hello(
-            messages.GREETING, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"", None
-        )
+        hello = messages.Hello(messages.GREETING, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"", None)
         self.publisher.handle(events.ChildConnected(link, names.ServerId(peer), proof), now)
         return self.publisher.handle(events.FrameReceived(link, hello), now)
 
@@ -109,9 +107,7 @@ def test_many_children_that_reconnect_occasionally_are_not_duplicates() -> None:
 
 def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = object_verifier.Verifier(
-        mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
-    )
+    taking = object_verifier.Verifier(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId(""))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.set_parents((events.Parent(names.ServerName("s1"), "socket", 0),), 0.0)
@@ -126,9 +122,7 @@ def test_a_dial_that_gets_no_response_is_followed_by_another() -> None:
 
 def test_a_parent_that_closes_without_a_greeting_is_reported_as_refusing() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = object_verifier.Verifier(
-        mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None
-    )
+    taking = object_verifier.Verifier(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.SHELL, "", names.ServerId("s1"))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.set_parents((events.Parent(names.ServerName("c1"), "10.0.0.1", 7401),), 0.0)

@@ -72,9 +72,7 @@ def test_each_link_gets_the_form_of_its_own_protocol() -> None:
         ((OLD,), beat),
         ((NEW,), beat),
     ]
-    assert list(versions.frames_by_protocol((OLD, NEW), Mood("well"), {OLD: FIRST})) == [
-        ((NEW,), Mood("well"))
-    ]
+    assert list(versions.frames_by_protocol((OLD, NEW), Mood("well"), {OLD: FIRST})) == [((NEW,), Mood("well"))]
     assert list(versions.frames_by_protocol((OLD,), Mood("well"), {OLD: FIRST})) == []
 
 
@@ -97,9 +95,7 @@ def test_an_unknown_enum_value_has_a_defined_fallback() -> None:
 
 
 def test_an_invalid_row_of_a_roll_up_affects_only_one_server() -> None:
-    found = rollup(
-        row("s1"), row("s2", epoch="never"), ["s3", False, 5], [7, True, None], "x", row("s4")
-    ).rows
+    found = rollup(row("s1"), row("s2", epoch="never"), ["s3", False, 5], [7, True, None], "x", row("s4")).rows
     assert [(one.server, one.linked, one.ack is not None) for one in found] == [
         ("s1", True, True),
         ("s2", True, False),

@@ -47,12 +47,8 @@ def test_the_first_condition_that_is_not_met_is_the_reason():
 
 @pytest.mark.parametrize(("server", "cited"), [("b1", []), ("a2", ["shopa2 on a2 (not installed)"])])
 def test_a_replica_that_was_never_installed_matters_only_to_its_own_site(server, cited):
-    planned = restart_gate.Replica(
-        f"shop{server}", "shop", server, server[0], Health.OFFLINE, is_installed=False
-    )
-    verdict = may_restart(
-        restart(ignores_offline=True), Situation(budget=restart_gate.DisruptionBudget([planned]))
-    )
+    planned = restart_gate.Replica(f"shop{server}", "shop", server, server[0], Health.OFFLINE, is_installed=False)
+    verdict = may_restart(restart(ignores_offline=True), Situation(budget=restart_gate.DisruptionBudget([planned])))
     assert {str(one) for shortfall in verdict.shortfalls for one in shortfall.missing} == set(cited)
 
 
@@ -96,9 +92,7 @@ def test_a_change_passes_the_conditions_that_it_overrides(conditions, situation)
 )
 def test_only_ready_replicas_count_towards_keep(replicas, conditions, expected):
     verdict = may_restart(restart(**conditions), Situation(budget=budget(**{"a1": "ready", **replicas})))
-    assert (
-        "wait" if not isinstance(verdict, RestartAllowed) else "short" if verdict.shortfalls else "go"
-    ) == expected
+    assert ("wait" if not isinstance(verdict, RestartAllowed) else "short" if verdict.shortfalls else "go") == expected
 
 
 def test_an_offline_replica_of_the_own_site_is_found_among_many_of_other_sites():
@@ -121,9 +115,7 @@ def ack(code, detail, **fields):
 
 
 def test_the_fields_of_an_ack_take_precedence_over_its_message():
-    waiting = ack(
-        "turn_pending", "till postpones its restart: revision 2", awaited_revision=7, wait_reason="turn"
-    )
+    waiting = ack("turn_pending", "till postpones its restart: revision 2", awaited_revision=7, wait_reason="turn")
     assert (restarts.awaited_revision(waiting), restarts.wait_reason(waiting)) == (7, Reason.TURN)
 
 
@@ -147,9 +139,7 @@ def test_the_wait_of_an_older_agent_is_read_from_its_message(code, detail, reaso
 @pytest.mark.parametrize("down", ["a1", "a2"])
 def test_the_two_instances_of_one_role_are_separate_replicas(down):
     budget = restart_gate.DisruptionBudget(
-        restart_gate.Replica(
-            "db", "db", server, "a", Health.DOWN if server == down else Health.READY, is_paired=True
-        )
+        restart_gate.Replica("db", "db", server, "a", Health.DOWN if server == down else Health.READY, is_paired=True)
         for server in ("a1", "a2")
     )
     for server in ("a1", "a2"):

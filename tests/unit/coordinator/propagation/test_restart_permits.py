@@ -17,9 +17,7 @@ Level, Outcome = messages.Level, messages.Outcome
 def row(revision=4, level=Level.READY, failing="", *, linked=True):
     roles = (messages.RoleAck(failing, Level.APPLIED, Outcome.FAILED),) if failing else ()
     outcome, code = Outcome.FAILED if failing else Outcome.OK, messages.TURN_PENDING if revision == 4 else ""
-    ack = messages.AckState(
-        names.Version(1, revision), "", level, outcome, names.Epoch(1, 1), code, roles=roles
-    )
+    ack = messages.AckState(names.Version(1, revision), "", level, outcome, names.Epoch(1, 1), code, roles=roles)
     return messages.Row("id", linked, ack)
 
 
@@ -87,8 +85,7 @@ def test_an_offline_replica_is_waited_for_if_the_server_asks_for_that():
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), awaits_offline=True)
     rows = {"a1": row(linked=False), "a2": row()}
     assert (
-        restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0)
-        == "shopa1 on a1 (offline)"
+        restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0) == "shopa1 on a1 (offline)"
     )
 
 
@@ -113,16 +110,11 @@ def test_a_relay_that_has_just_started_waits_for_the_other_servers_to_connect():
     ("revision", "reason", "has_waited", "is_denied"),
     [(3, "", False, True), (3, "", True, False), (4, "download", True, True), (5, "", False, False)],
 )
-def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(
-    revision, reason, has_waited, is_denied
-):
+def test_a_moved_replica_counts_once_its_new_server_runs_the_revision(revision, reason, has_waited, is_denied):
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), has_waited, rearranged=("a1",))
     target = row(revision)
     rows = {"a1": replace(target, ack=replace(target.ack, wait_reason=reason)), "a2": row()}
-    assert (
-        bool(restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0))
-        is is_denied
-    )
+    assert bool(restart_permits.RestartPermitIssuer().decide("a2", request, EXPANDED, rows.get, 0.0)) is is_denied
 
 
 def without_shop_on_a1():
@@ -146,9 +138,7 @@ def test_a_restart_waits_only_for_a_move_that_is_due(has_moved, assigned, is_den
     assert bool(awaited) is is_denied
 
 
-@pytest.mark.parametrize(
-    ("revision", "awaited"), [(3, "shopa1 on a1"), (5, "")], ids=["later stage", "started"]
-)
+@pytest.mark.parametrize(("revision", "awaited"), [(3, "shopa1 on a1"), (5, "")], ids=["later stage", "started"])
 def test_an_added_replica_counts_only_once_its_server_runs_it(revision, awaited):
     def add_server(plain):
         plain["structure"]["a"]["a3"] = ["shopa3"]
@@ -159,10 +149,7 @@ def test_an_added_replica_counts_only_once_its_server_runs_it(revision, awaited)
     request = restart_permits.Request(5, "", 1, (("shopa2", "shop"),), rearranged=("a3",))
     revisions = restart_permits.SiteRevisions(lambda *_: EXPANDED, lambda _server: revision)
     rows = {"a1": row(5, Level.APPLIED), "a2": row(), "a3": row(revision)}
-    assert (
-        restart_permits.RestartPermitIssuer().decide("a2", request, wanted, rows.get, 0.0, revisions)
-        == awaited
-    )
+    assert restart_permits.RestartPermitIssuer().decide("a2", request, wanted, rows.get, 0.0, revisions) == awaited
 
 
 def test_each_application_has_its_own_permits_and_its_own_progress():

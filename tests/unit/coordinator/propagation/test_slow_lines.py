@@ -21,9 +21,7 @@ def metered_parent(kind=IC, speaks=messages.PROTOCOL):
     parent = test_propagation_children.Parent().publisher
     parent.metered.intervals_s = {names.ServerName("s1"): 30}
     cluster = test_propagation_children.CLUSTER
-    hello = messages.Hello(
-        messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, speaks
-    )
+    hello = messages.Hello(messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, speaks)
     parent.handle(events.ChildConnected(LINK, names.ServerId("one")), 0.0)
     parent.handle(events.FrameReceived(LINK, hello), 0.0)
     return parent
@@ -60,9 +58,7 @@ def test_an_idle_relay_of_a_metered_site_gets_one_heartbeat_per_interval():
     }
 
 
-@pytest.mark.parametrize(
-    ("kind", "speaks"), [(IC, 1), (IC, 3), (messages.ChildKind.SHELL, messages.PROTOCOL)]
-)
+@pytest.mark.parametrize(("kind", "speaks"), [(IC, 1), (IC, 3), (messages.ChildKind.SHELL, messages.PROTOCOL)])
 def test_relays_of_earlier_releases_and_server_agents_keep_the_usual_heartbeats(kind, speaks):
     parent = metered_parent(kind, speaks)
     assert announcements(parent, range(50)) == dict.fromkeys(range(0, 50, 2), 0)

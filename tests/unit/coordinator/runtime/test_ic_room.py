@@ -10,9 +10,7 @@ from coordinator.host import disk
 from coordinator.runtime.relay import ic
 
 
-def test_without_descriptors_there_is_no_room_yet(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_without_descriptors_there_is_no_room_yet(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ic._has_room(str(tmp_path))
     assert list(tmp_path.iterdir()) == []
 

@@ -43,9 +43,7 @@ def test_a_disk_that_fills_up_during_init_leaves_nothing_behind(
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o666])
-def test_contexts_that_others_can_read_stop_it_before_anything_is_made(
-    tmp_path: pathlib.Path, mode: int
-) -> None:
+def test_contexts_that_others_can_read_stop_it_before_anything_is_made(tmp_path: pathlib.Path, mode: int) -> None:
     context = tmp_path / "contexts"
     context.write_text("{}")
     context.chmod(mode)
@@ -141,9 +139,7 @@ def test_a_machine_with_several_addresses_requires_an_explicit_address(tmp_path,
 
 
 def test_a_service_that_cannot_be_installed_leaves_a_server_that_can_be_run(tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        install_service, "MACHINE", install_service.Systemd(tmp_path / "none", tmp_path, (), "true")
-    )
+    monkeypatch.setattr(install_service, "MACHINE", install_service.Systemd(tmp_path / "none", tmp_path, (), "true"))
     result = without_options(tmp_path, monkeypatch, ("127.0.83.1",), "--now")
     assert isinstance(result.exception, errors.NotFoundError)
     assert f"tiercast server run --dir {tmp_path / 'c1'}" in result.output

@@ -59,9 +59,7 @@ def test_what_comes_back_is_what_was_there_for_its_owner_alone(
         assert one.stat().st_mode & 0o077 == 0, one
 
 
-def test_the_file_shows_nothing_of_what_it_holds(
-    first: settings.ServerDirectoryLayout, backup: pathlib.Path
-) -> None:
+def test_the_file_shows_nothing_of_what_it_holds(first: settings.ServerDirectoryLayout, backup: pathlib.Path) -> None:
     held = backup.read_bytes()
     assert b"PRIVATE KEY" not in held
     telling = [data for data in files(first.root).values() if len(data) >= TELLING_BYTES]

@@ -35,9 +35,7 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
 ) -> None:
     world = mic_world.World()
     wall = world.clock.wall()
-    first, second = (
-        authority.create_identity(world.authority, one, wall) for one in (mic_world.FIRST, SECOND)
-    )
+    first, second = (authority.create_identity(world.authority, one, wall) for one in (mic_world.FIRST, SECOND))
     root = disk.DirectoryDisk(tmp_path)
     world.authority.save(root)
     publics = {one.server_id: certificates.public_pem(one.key_pem) for one in (first, second)}
@@ -89,9 +87,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
             membership.MemberId(f"t{number}", server, f"127.0.0.{number}").member
             for number, server in enumerate((mic_world.FIRST, second), 1)
         )
-        group = member_setup.group_settings(
-            journal.Identity(mic_world.CLUSTER, members[0], members), here, world.clock
-        )
+        group = member_setup.group_settings(journal.Identity(mic_world.CLUSTER, members[0], members), here, world.clock)
 
         def shown(private: bytes) -> bytes:
             public = certificates.public_pem(private)
@@ -143,8 +139,6 @@ async def test_core_roles_show_and_trust_what_their_server_has_written(
     assert here.own.server_context is not before
     assert here.own.revoked == {"id-x"}
     assert received[-1].trust.content == body
-    assert [one.returned for one in received].count(True) == 1, (
-        "links of the one that had run out are dialled anew"
-    )
+    assert [one.returned for one in received].count(True) == 1, "links of the one that had run out are dialled anew"
     assert isinstance(here.own, credentials.Credentials)
     assert (layout.root / authority.CURRENT_FILE).stat().st_mode & 0o077 == 0

@@ -23,18 +23,14 @@ def content() -> mirror.Content:
     return bootstrap.verify_seed(made, mic_world.CLUSTER)
 
 
-def linked(
-    held: mirror.Content, speaks: int = messages.PROTOCOL
-) -> tuple[mic_client.ClientMachine, list[object]]:
+def linked(held: mirror.Content, speaks: int = messages.PROTOCOL) -> tuple[mic_client.ClientMachine, list[object]]:
     me = subscriber.Me(mic_world.CLUSTER, messages.ChildKind.WS, "ws1", mic_world.FIRST)
     asker = mic_client.ClientMachine(me, held)
     outputs: list[object] = [*asker.follow((PARENT,), 0.0)]
     (dialled,) = [one for one in outputs if isinstance(one, events.Dial)]
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
-    welcome = messages.Welcome(
-        messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, speaks=speaks
-    )
+    welcome = messages.Welcome(messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, speaks=speaks)
     outputs += asker.handle(events.FrameReceived(LINK, welcome), 0.2)
     return asker, outputs
 
@@ -56,9 +52,7 @@ def test_after_a_long_outage_mic_is_looked_for_without_long_waits() -> None:
     parents = tuple(events.Parent(names.ServerName(f"c{n}"), f"10.1.0.{n}", 7401) for n in (1, 2, 3))
     waits: dict[messages.ChildKind, float] = {}
     for kind in (messages.ChildKind.WS, messages.ChildKind.SHELL):
-        asker = mic_client.ClientMachine(
-            subscriber.Me(mic_world.CLUSTER, kind, "", mic_world.FIRST), content()
-        )
+        asker = mic_client.ClientMachine(subscriber.Me(mic_world.CLUSTER, kind, "", mic_world.FIRST), content())
         outputs = asker.follow(parents, 0.0)
         for now in range(1, 60):
             (dial,) = [one for one in outputs if isinstance(one, events.Dial)]
@@ -95,9 +89,7 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
         (8, limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS),
     ],
 )
-def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(
-    speaks: int, most: int
-) -> None:
+def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(speaks: int, most: int) -> None:
     asker, _ = linked(content(), speaks)
     sent = [asker.ask(number, "kv.watch", b"x", 1.0) for number in range(most + 1)]
     assert all(isinstance(one, events.Send) for (one,) in sent[:most])

@@ -93,18 +93,14 @@ def served_by(undone: local_rollback.RollbackResult | errors.TiercastError) -> c
     async def never(*_: object) -> None:
         raise AssertionError("not asked for")
 
-    return control_socket.Handlers(
-        "m", lambda: "active", never, never, never, never, rollback, never, never, never
-    )  # type: ignore[arg-type]  # never answers
+    return control_socket.Handlers("m", lambda: "active", never, never, never, never, rollback, never, never, never)  # type: ignore[arg-type]  # never answers
 
 
 UNDONE = local_rollback.RollbackResult(base.Applied(names.Version(1, 3), "d", "r3-a", unchanged=False), 1)
 ASK = control_socket.ControlRequest("rollback", back=base.Rollback())
 
 
-async def send_request(
-    path: str, ask: control_socket.ControlRequest
-) -> control_socket.ControlResponse | None:
+async def send_request(path: str, ask: control_socket.ControlRequest) -> control_socket.ControlResponse | None:
     while not conditions.listens(path):  # noqa: ASYNC110 the kernel tells nobody
         await anyio.sleep(0.005)
     return await anyio.to_thread.run_sync(control_socket.send_request, path, ask)
@@ -152,9 +148,7 @@ async def test_an_overlong_request_ends_only_its_own_connection(tmp_path):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(control_socket.serve, path, served_by(UNDONE))
         with pytest.raises(errors.TiercastError):
-            await send_request(
-                path, control_socket.ControlRequest("snapshot", "x" * 32 * control_socket.LINE_BYTES)
-            )
+            await send_request(path, control_socket.ControlRequest("snapshot", "x" * 32 * control_socket.LINE_BYTES))
         assert (await send_request(path, ASK)).undone == UNDONE
         tasks.cancel_scope.cancel()
 

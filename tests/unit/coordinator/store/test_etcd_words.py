@@ -61,9 +61,7 @@ def test_backend_settings_are_readable_only_by_their_owner(tmp_path: pathlib.Pat
 
 
 @hypothesis.given(
-    st.lists(
-        st.binary(max_size=6) | st.binary(max_size=4).map(lambda v: b"\x00\xff" + v), min_size=2, max_size=2
-    )
+    st.lists(st.binary(max_size=6) | st.binary(max_size=4).map(lambda v: b"\x00\xff" + v), min_size=2, max_size=2)
 )
 def test_value_encoding_round_trips_and_preserves_order(values: list[bytes]) -> None:
     one, other = values
@@ -84,8 +82,7 @@ def test_large_values_are_replaced_by_references_without_loss(sizes: list[int]) 
             found = parted.pieces[found.piece][found.offset : found.offset + found.size]
         assert found == put.value
     assert (
-        sum(len(one.value) for one in parted.txn.success if isinstance(one, commands.Put))
-        <= large_values.INLINE_BYTES
+        sum(len(one.value) for one in parted.txn.success if isinstance(one, commands.Put)) <= large_values.INLINE_BYTES
     )
 
 
@@ -113,20 +110,14 @@ def puts_in(requests: list[messages.Message]) -> list[bytes]:
     return found
 
 
-@hypothesis.given(
-    st.integers(0, 3900), st.integers(0, 200), st.integers(0, transactions.COMPARES), st.integers(0, 1)
-)
+@hypothesis.given(st.integers(0, 3900), st.integers(0, 200), st.integers(0, transactions.COMPARES), st.integers(0, 1))
 @hypothesis.settings(max_examples=40)
-def test_many_operations_are_nested_within_etcds_limits(
-    done: int, else_done: int, compared: int, known: int
-) -> None:
+def test_many_operations_are_nested_within_etcds_limits(done: int, else_done: int, compared: int, known: int) -> None:
     request = commands.RequestId(1, 2, 2) if known else None
     compare = (commands.compare_absent(b"c"),) * compared
     success = tuple(commands.put(b"s%d" % at, b"") for at in range(done))
     failure = tuple(commands.put(b"f%d" % at, b"") for at in range(else_done))
-    query = transactions.encode(
-        large_values.ChunkedTxn(commands.Txn(compare, success, failure, request)), OURS
-    )
+    query = transactions.encode(large_values.ChunkedTxn(commands.Txn(compare, success, failure, request)), OURS)
     assert allowed(query)
     root = keys.KeyLayout("/p", "root")
     assert puts_in(query["success"])[known:] == [root.to_etcd_key(put.key) for put in success]

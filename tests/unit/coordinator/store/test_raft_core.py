@@ -34,9 +34,7 @@ def sent(outputs: tuple[messages.Output, ...]) -> list[tuple[str, messages.Messa
     return [(o.to, o.message) for o in outputs if isinstance(o, messages.Send)]
 
 
-def append(
-    term: int, prev: tuple[int, int], *terms: int, commit: int = 0, round_: int = 0
-) -> messages.AppendEntries:
+def append(term: int, prev: tuple[int, int], *terms: int, commit: int = 0, round_: int = 0) -> messages.AppendEntries:
     return messages.AppendEntries(term, log.Position(*prev), entries(prev[0] + 1, *terms), commit, round_)
 
 
@@ -93,9 +91,7 @@ def test_vote_is_persisted_before_it_is_sent_and_granted_once_per_term() -> None
     ]
 
 
-@pytest.mark.parametrize(
-    ("last", "granted"), [((2, 1), False), ((3, 1), True), ((1, 2), True), ((9, 0), False)]
-)
+@pytest.mark.parametrize(("last", "granted"), [((2, 1), False), ((3, 1), True), ((1, 2), True), ((9, 0), False)])
 def test_candidate_whose_log_is_not_up_to_date_gets_no_vote(last: tuple[int, int], granted: bool) -> None:
     voter = member(1, 1, 1)
     assert sent(receive(voter, TWO, messages.VoteRequest(2, log.Position(*last))))[-1] == (
@@ -134,10 +130,7 @@ def test_partitioned_member_does_not_disrupt_a_healthy_leader() -> None:
     assert receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1) == ()
     assert receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1), pre=True), 5.1) == ()
     assert follower.term == 1
-    assert (
-        sent(receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1 + core.ELECTION_S))
-        != []
-    )
+    assert sent(receive(follower, THREE, messages.VoteRequest(9, log.Position(5, 1)), 5.1 + core.ELECTION_S)) != []
 
 
 def test_pre_vote_changes_neither_term_nor_vote() -> None:
@@ -188,13 +181,9 @@ def test_a_read_waits_for_a_quorum_that_responded_after_the_request() -> None:
     outputs = node.handle(messages.Read(7), 9.1)
     (heartbeat, _other) = (m for _to, m in sent(outputs) if isinstance(m, messages.AppendEntries))
     assert not any(isinstance(o, messages.ReadReady) for o in outputs)
-    outputs = receive(
-        node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round - 1)
-    )
+    outputs = receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round - 1))
     assert not any(isinstance(o, messages.ReadReady) for o in outputs)
-    outputs = receive(
-        node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round)
-    )
+    outputs = receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round))
     assert messages.ReadReady(7, 1) in outputs
 
 
@@ -221,9 +210,7 @@ def test_a_slow_follower_has_a_bounded_amount_in_flight() -> None:
     receive(node, TWO, messages.AppendResponse(node.term, success=True, index=1, round=0))
     big = bytes(leadership.APPEND_BYTES)
     outputs = node.handle(messages.Propose(tuple((at, big) for at in range(100))), 9.1)
-    count = sum(
-        len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.AppendEntries)
-    )
+    count = sum(len(m.entries) for to, m in sent(outputs) if to == TWO and isinstance(m, messages.AppendEntries))
     assert 0 < count <= leadership.MAX_IN_FLIGHT
 
 
@@ -234,12 +221,8 @@ def test_resigning_leader_transfers_leadership_to_the_most_up_to_date_member() -
     assert sent(node.handle(messages.TransferLeadership(), 9.2)) == [(THREE, messages.TimeoutNow(node.term))]
     assert node.leader_state is not None, "it remains the leader until another member is elected"
     assert member(1).handle(messages.TransferLeadership(), 9.2) == ()
-    assert node.handle(messages.TransferLeadership(TWO), 9.2) == (), (
-        "it lacks an entry, and would not be elected"
-    )
-    assert sent(node.handle(messages.TransferLeadership(THREE), 9.2)) == [
-        (THREE, messages.TimeoutNow(node.term))
-    ]
+    assert node.handle(messages.TransferLeadership(TWO), 9.2) == (), "it lacks an entry, and would not be elected"
+    assert sent(node.handle(messages.TransferLeadership(THREE), 9.2)) == [(THREE, messages.TimeoutNow(node.term))]
 
 
 def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader() -> None:
@@ -252,9 +235,7 @@ def test_a_transferee_campaigns_immediately_and_gets_votes_despite_a_live_leader
     receive(voter, TWO, append(1, (1, 1)), 5.0)
     assert sent(receive(voter, ONE, request, 5.1)) == []  # a member ignores its own messages
     assert sent(receive(voter, THREE, request, 5.1)) == [(THREE, messages.VoteResponse(2, granted=True))]
-    assert receive(transferee, TWO, messages.TimeoutNow(1), 5.2) == (), (
-        "a TimeoutNow from an earlier term is ignored"
-    )
+    assert receive(transferee, TWO, messages.TimeoutNow(1), 5.2) == (), "a TimeoutNow from an earlier term is ignored"
 
 
 def test_single_member_elects_itself_and_commits_its_durable_entries() -> None:
@@ -275,9 +256,7 @@ def test_every_input_and_message_has_a_handler() -> None:
 def acknowledge_log(machine: core.Core, other: str, now: float, *, full: bool = False) -> None:
     """Make a follower acknowledge the whole log and report whether its disk is full."""
     assert machine.leader_state is not None
-    response = messages.AppendResponse(
-        machine.term, success=True, index=machine.log.last.index, round=0, full=full
-    )
+    response = messages.AppendResponse(machine.term, success=True, index=machine.log.last.index, round=0, full=full)
     receive(machine, other, response, now)
 
 
@@ -306,9 +285,7 @@ def test_leadership_is_not_transferred_to_a_member_that_lacks_entries_or_disk_sp
     acknowledge_log(node, TWO, 9.1)
     acknowledge_log(node, FOUR, 9.1, full=True)
     assert transferees(node.handle(messages.Tick(), 9.2)) == [TWO]
-    assert transferees(node.handle(messages.TransferLeadership(FOUR), 9.2)) == [], (
-        "also not on behalf of its callers"
-    )
+    assert transferees(node.handle(messages.TransferLeadership(FOUR), 9.2)) == [], "also not on behalf of its callers"
 
 
 def test_member_with_a_full_disk_delays_its_campaign() -> None:

@@ -9,9 +9,7 @@ pytestmark = pytest.mark.anyio
 
 
 def append(commit, *, may_wait=False):
-    return messages.Send(
-        "b", messages.AppendEntries(1, log.Position(commit, 1), (), commit, 0), True, may_wait
-    )
+    return messages.Send("b", messages.AppendEntries(1, log.Position(commit, 1), (), commit, 0), True, may_wait)
 
 
 def create_sender():

@@ -41,9 +41,7 @@ def test_the_end_of_a_lease_with_scattered_keys_copies_leaves_only_when_they_are
         puts = tuple(commands.put(b"%05d" % n, value, lease=0 if n % 6 else 1) for n in range(6000))
         state, _result = mvcc.apply(state, commands.Txn(success=puts))
     visited, remove_all = [], tree._remove_all
-    monkeypatch.setattr(
-        tree, "_remove_all", lambda node, keys: visited.append(node) or remove_all(node, keys)
-    )
+    monkeypatch.setattr(tree, "_remove_all", lambda node, keys: visited.append(node) or remove_all(node, keys))
     after, result = mvcc.apply(state, commands.LeaseRevoke(1))
     assert len(visited) < 60 < 6000 / tree.FAN_OUT
     assert [event.item.key for event in result.events] == [b"%05d" % n for n in range(0, 6000, 6)]

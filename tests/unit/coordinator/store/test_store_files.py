@@ -48,9 +48,7 @@ def test_write_may_have_more_buffers_than_one_system_call_accepts(tmp_path: path
     assert (tmp_path / "f").read_bytes() == b"".join(given)
 
 
-def test_partly_reserved_disk_space_is_released(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partly_reserved_disk_space_is_released(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.posix_fallocate
 
     def half(descriptor: int, offset: int, size: int) -> None:

@@ -209,9 +209,7 @@ async def test_a_pending_request_is_not_settled_by_one_of_an_older_session() -> 
     others.append(asyncio.ensure_future(through.execute(PUT)))
     while route.request_ids[-1].number < 3:  # noqa: ASYNC110 no time passes
         await asyncio.sleep(0)
-    assert route.request_ids[-1] == commands.RequestId(2, 3, 1), (
-        "the first of this session has not been answered"
-    )
+    assert route.request_ids[-1] == commands.RequestId(2, 3, 1), "the first of this session has not been answered"
     route.answered.add(2)
     await asyncio.gather(*others)
 

@@ -78,9 +78,7 @@ def test_torn_batch_of_many_records_is_truncated_and_not_reported_as_damage(seed
     disk.power_cut(random.Random(seed))
     recovered = found(disk)
     assert len(recovered.raft_log.entries) >= 6
-    assert [e.index for e in recovered.raft_log.entries] == list(
-        range(1, len(recovered.raft_log.entries) + 1)
-    )
+    assert [e.index for e in recovered.raft_log.entries] == list(range(1, len(recovered.raft_log.entries) + 1))
 
 
 def test_every_flipped_byte_before_the_last_batch_is_refused() -> None:

@@ -39,9 +39,7 @@ def test_newer_level_is_proposed_only_after_a_day_without_an_older_version(
     pair.record_level("m2", 3, 10.0)
     pair.record_level("m2", None, 20.0)
     pair.record_level("m2", 3, 30.0)
-    assert (pair.common_level, pair.next_upgrade_at(2)) == (3, 10.0 + DAY), (
-        "a link that ended begins nothing anew"
-    )
+    assert (pair.common_level, pair.next_upgrade_at(2)) == (3, 10.0 + DAY), "a link that ended begins nothing anew"
     pair.record_level("m2", 2, 40.0)
     pair.record_level("m2", 3, 50.0)
     assert pair.next_upgrade_at(2) == 50.0 + DAY, "the older program was back"

@@ -42,9 +42,7 @@ def test_entry_not_known_to_be_committed_is_truncated_as_usual() -> None:
     [((2, 1), False), ((2, 3), True), ((9, 1), True)],
     ids=["held", "another entry is there", "beyond the end"],
 )
-def test_member_has_every_committed_entry_after_a_read_barrier(
-    committed: tuple[int, int], lost: bool
-) -> None:
+def test_member_has_every_committed_entry_after_a_read_barrier(committed: tuple[int, int], lost: bool) -> None:
     leads = leader(1, 1, 1)
     receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=4, round=0), 9.0)
     claims = {THREE: messages.LogSummary(1, committed[0], log.Position(*committed))}
@@ -83,10 +81,7 @@ def test_a_member_that_lost_entries_is_notified_and_cannot_vote_until_it_has_cau
     returned.handle(messages.Tick(), 199.0)
     assert returned.raft_state is core.RaftState.FOLLOWER
     returned.handle(messages.CaughtUp(), 199.0)
-    assert any(
-        one.granted
-        for _to, one in sent(receive(returned, THREE, msgspec.structs.replace(ask, term=6), 299.0))
-    )
+    assert any(one.granted for _to, one in sent(receive(returned, THREE, msgspec.structs.replace(ask, term=6), 299.0)))
 
 
 def denied(leads: core.Core, round_: int) -> list[tuple[str, messages.Frame]]:
@@ -101,9 +96,7 @@ def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notif
     leads.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(1, 9, log.Position(1, 1))), 9.1)
     leads.handle(messages.Reconnected(TWO), 9.1)
     ((_to, probe),) = denied(leads, 0)
-    assert denied(leads, 0) == [], (
-        "an answer to an older message says nothing, and nothing is sent at once for it"
-    )
+    assert denied(leads, 0) == [], "an answer to an older message says nothing, and nothing is sent at once for it"
     reported = [one for _to, one in denied(leads, probe.round)]
     assert messages.LostEntriesNotice(leads.term, 3, leads.term) in reported
 
@@ -117,10 +110,7 @@ def test_a_member_that_returns_with_other_entries_is_probed_again_and_then_notif
 def test_member_that_reconnects_with_all_acknowledged_entries_is_not_suspected_of_loss() -> None:
     leads = leader(1, 1)
     receive(leads, TWO, messages.AppendResponse(leads.term, success=True, index=3, round=0), 9.0)
-    assert (
-        leads.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(2, 3, log.Position(3, 2))), 9.1)
-        == ()
-    )
+    assert leads.handle(messages.LogSummaryReceived(TWO, messages.LogSummary(2, 3, log.Position(3, 2))), 9.1) == ()
 
 
 def test_commit_note_survives_reopening_and_is_a_no_op_for_older_versions() -> None:

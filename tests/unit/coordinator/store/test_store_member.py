@@ -31,9 +31,7 @@ class Running:
             recovery.create_member(disk, journal.Identity(CLUSTER, "m", ("m",)), store_disk.SeededRandom(1))
         opened = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(2))
         self.stops: list[BaseException] = []
-        self.member = member.Member(
-            opened, store_writer.RealClock(), store_disk.SeededRandom(3), self.stops.append
-        )
+        self.member = member.Member(opened, store_writer.RealClock(), store_disk.SeededRandom(3), self.stops.append)
 
     async def commit(self, number: int) -> mvcc.Result:
         proposal = await self.member.propose(put(number))

@@ -152,9 +152,7 @@ def test_a_request_whose_outcome_was_forgotten_is_refused_and_never_done_again()
 
     def request(number: int, settled: int = 0) -> mvcc.Result:
         return machine.apply(
-            commands.Txn(
-                success=(commands.put(b"a", b"1"),), request=commands.RequestId(session, number, settled)
-            )
+            commands.Txn(success=(commands.put(b"a", b"1"),), request=commands.RequestId(session, number, settled))
         )
 
     for number in range(1, limits.STORE_REQUESTS + 2):
@@ -238,8 +236,7 @@ def test_lease_timer_reports_expiries_in_order_and_forgets_removed_leases() -> N
     assert clock.deadline == 15.0
     assert len(clock._order) <= 2 * len(held) + leases.SPARE
     reported = [
-        {held.index(one.lease) for one in clock.due_expiries(float(second))}
-        for second in (14, 15, 16, 990, 2000)
+        {held.index(one.lease) for one in clock.due_expiries(float(second))} for second in (14, 15, 16, 990, 2000)
     ]
     assert reported == [set(), {10}, {10, 11}, set(range(10, 20)), set(range(20))]
 

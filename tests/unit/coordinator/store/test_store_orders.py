@@ -65,9 +65,7 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     monkeypatch.setattr(store_orders, "AGAIN_S", 0.001)
     has_mic = [False]
     monkeypatch.setattr(copies, "_has_mic", lambda: has_mic[0])
-    copies._ensure_copy_running(
-        orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),))
-    )
+    copies._ensure_copy_running(orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),)))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(copies.supervise)
         launcher.running.clear()
@@ -87,9 +85,7 @@ async def test_the_store_is_not_deleted_while_the_coordinator_is_still_stopping(
     tmp_path: pathlib.Path,
 ) -> None:
     plan = SimpleNamespace(roles=[SimpleNamespace(type="mic")])
-    worker = SimpleNamespace(
-        planned=None, last_planned=plan, process=SimpleNamespace(state=machine.State.STOPPING)
-    )
+    worker = SimpleNamespace(planned=None, last_planned=plan, process=SimpleNamespace(state=machine.State.STOPPING))
     shell: Any = SimpleNamespace(admission=None, expanded=None, nodes={"mic2": worker})
     launcher: Any = Launcher()
     copies = store_orders.StoreOrders(settings.ServerDirectoryLayout(tmp_path), shell, launcher)

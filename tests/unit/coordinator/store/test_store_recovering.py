@@ -23,9 +23,7 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
     assert world.seed is not None
     content = bootstrap.verify_seed(world.seed, mic_world.CLUSTER)
     trusts = [
-        mirror.SignedTrust(
-            b"raw", msgspec.structs.replace(content.trust.content, seq=1 + number, revoked=one)
-        )
+        mirror.SignedTrust(b"raw", msgspec.structs.replace(content.trust.content, seq=1 + number, revoked=one))
         for number, one in enumerate(revoked)
     ]
     sources = tuple(
@@ -33,9 +31,7 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
         for number, trust in enumerate(trusts)
     )
     together = tuple(sorted({server for one in revoked for server in one}))
-    return recovery.SearchResult(
-        sources[-1], trusts[-1], together, {}, sources, (), mvcc.State(), "", log.NOTHING
-    )
+    return recovery.SearchResult(sources[-1], trusts[-1], together, {}, sources, (), mvcc.State(), "", log.NOTHING)
 
 
 def test_revocations_from_all_servers_are_kept_whichever_has_the_newest_trust() -> None:
@@ -97,19 +93,14 @@ def test_the_summary_names_the_staged_revision_that_the_recovery_ends(prepared: 
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "recovered from r1"), ("new", "recovered from r1: new")])
-def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(
-    before: str, after: str
-) -> None:
+def test_message_of_the_adopted_revision_has_no_suffix_if_the_original_is_empty(before: str, after: str) -> None:
     assert adoption._recovery_message(names.Version(1, 1), before) == after
 
 
 def test_the_output_names_the_queried_servers_and_the_timeout() -> None:
     places = [fleet_query.QueryTarget(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
     assert fleet_query.progress_message(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
-    assert (
-        fleet_query.progress_message(places)
-        == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
-    )
+    assert fleet_query.progress_message(places) == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
 
 
 def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones() -> None:
@@ -125,9 +116,7 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
     new = signing.SigningKey(after.signer().key_id, b"")
     body = msgspec.structs.replace(body, keys=(*body.keys, new), retired=(old.key_id,))
     survey = msgspec.structs.replace(survey, trust=msgspec.structs.replace(survey.trust, content=body))
-    with pytest.raises(
-        errors.IdentityError, match=r"no longer trusts this server's signing key.*nothing was changed"
-    ):
+    with pytest.raises(errors.IdentityError, match=r"no longer trusts this server's signing key.*nothing was changed"):
         adoption._signer(world.disk, here, survey)
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
@@ -213,9 +202,7 @@ def test_the_summary_does_not_count_a_received_revision_as_running(difference):
     ("owing", "last_seen", "may_be_waiting"),
     [("n1", None, True), ("n1", (1, 1), False), ("n1", (0, 9), True), ("c1", None, False)],
 )
-def test_a_queried_server_may_be_waiting_for_a_change_that_it_was_not_seen_to_start(
-    owing, last_seen, may_be_waiting
-):
+def test_a_queried_server_may_be_waiting_for_a_change_that_it_was_not_seen_to_start(owing, last_seen, may_be_waiting):
     content, replace = found(mic_world.World(), ()).best.content, msgspec.structs.replace
     document = builders.modify(lambda _plain: None)
     change = objects.PendingChange(1, objects.RestartConditions("22:00-05:00"))

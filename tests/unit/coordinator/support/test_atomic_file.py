@@ -12,9 +12,7 @@ from coordinator.support import atomic_file
 def test_the_new_file_has_the_content_and_the_mode(tmp_path, mode):
     (tmp_path / "x").write_bytes(b"old and longer")
     atomic_file.replace(tmp_path, "x", b"new", durable=False, mode=mode)
-    assert [(path.read_bytes(), path.stat().st_mode & 0o777) for path in tmp_path.iterdir()] == [
-        (b"new", mode)
-    ]
+    assert [(path.read_bytes(), path.stat().st_mode & 0o777) for path in tmp_path.iterdir()] == [(b"new", mode)]
 
 
 @pytest.mark.parametrize("call", ["write", "fsync", "replace"])
@@ -41,8 +39,6 @@ def test_a_planted_link_is_not_followed(tmp_path, link):
 def test_a_durable_file_is_synced_before_the_rename_and_its_folder_afterwards(tmp_path, monkeypatch):
     synced = []
     with monkeypatch.context() as patch:
-        patch.setattr(
-            os, "fsync", lambda number: synced.append((os.fstat(number).st_ino, (tmp_path / "x").exists()))
-        )
+        patch.setattr(os, "fsync", lambda number: synced.append((os.fstat(number).st_ino, (tmp_path / "x").exists())))
         atomic_file.replace(tmp_path, "x", b"new", durable=True)
     assert synced == [((tmp_path / "x").stat().st_ino, False), (tmp_path.stat().st_ino, True)]

@@ -1,4 +1,6 @@
-"""One text gives one result, whichever editor, console or system saved it; and an error about a secret holds none of it."""
+"""One text gives one result, whichever editor, console or system saved it; and an error about a secret holds none of
+it.
+"""
 
 import traceback
 import unicodedata

@@ -60,9 +60,7 @@ def test_a_kind_that_was_idle_overtakes_the_pieces_that_wait():
 
 def test_a_piece_on_a_metered_connection_counts_once():
     budget = pacing.BandwidthBudget()
-    first, second = (
-        pacing.PendingChunk(TrafficKind.SESSIONS, BYTES_PER_S, is_metered=True) for _ in range(2)
-    )
+    first, second = (pacing.PendingChunk(TrafficKind.SESSIONS, BYTES_PER_S, is_metered=True) for _ in range(2))
     budget.join(first, 0.0)
     assert budget.request(first, BYTES_PER_S, 0.0) == 0
     budget.charge(BYTES_PER_S, BYTES_PER_S, 0.0)

@@ -116,9 +116,7 @@ def test_a_word_that_is_not_utf_8_is_wrong_usage(tmp_path: pathlib.Path) -> None
 
 
 @pytest.mark.parametrize("form", ["json", "text"])
-def test_a_log_shows_the_traceback_of_an_exception_without_its_text(
-    form: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_log_shows_the_traceback_of_an_exception_without_its_text(form: str, monkeypatch: pytest.MonkeyPatch) -> None:
     lines = io.StringIO()
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)
     logs.configure(lines, form=form)

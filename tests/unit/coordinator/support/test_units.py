@@ -9,17 +9,10 @@ from coordinator.support import units
 from nodeagent.roles import greeter_type, process_params
 
 
-@pytest.mark.parametrize(
-    ("text", "seconds"), [("1m30s", 90), ("1d", 86400), ("1.5h", 5400), ("1s500ms", 1.5)]
-)
+@pytest.mark.parametrize(("text", "seconds"), [("1m30s", 90), ("1d", 86400), ("1.5h", 5400), ("1s500ms", 1.5)])
 def test_options_and_the_document_read_the_same_durations(text, seconds):
     params = msgspec.convert({"command": ["x"], "start_timeout": text}, process_params.ProcessParams)
-    assert (
-        process_params.ready_timeout_s(params)
-        == durations.parse_seconds(text)
-        == leases.seconds(text, 0)
-        == seconds
-    )
+    assert process_params.ready_timeout_s(params) == durations.parse_seconds(text) == leases.seconds(text, 0) == seconds
     assert msgspec.convert({"stage_time": text}, model.Rollout).stage_time == text
 
 

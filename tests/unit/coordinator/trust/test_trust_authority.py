@@ -113,10 +113,6 @@ def test_a_damaged_or_mixed_bundle_is_refused(ours: authority.Authority) -> None
 
 def test_no_key_shows_in_a_representation(ours: authority.Authority) -> None:
     identity = authority.create_identity(ours, SERVER, NOW)
-    shown = (
-        repr(ours)
-        + repr(identity)
-        + repr(authority.decode_bundle(authority.encode_bundle(identity, b"", b"", [])))
-    )
+    shown = repr(ours) + repr(identity) + repr(authority.decode_bundle(authority.encode_bundle(identity, b"", b"", [])))
     assert "PRIVATE" not in shown
     assert "BEGIN" not in shown

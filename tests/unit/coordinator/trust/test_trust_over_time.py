@@ -124,9 +124,7 @@ def test_any_stack_that_knows_an_earlier_ca_accepts_the_chain_from_it_over_rotat
 ) -> None:
     for held in line:
         for pem in (held.ca_pem, *held.chain):
-            found = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(
-                x509.BasicConstraints
-            )
+            found = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.BasicConstraints)
             assert found.value == x509.BasicConstraints(ca=True, path_length=None)
         assert held.public_ca_pem == held.ca_pem
     assert all(accepted(known.ca_pem, line[-1]) for known in line)
@@ -162,7 +160,7 @@ def test_an_identity_is_replaced_as_one_file_and_a_rotated_authority_keeps_no_ol
     assert line[1].ca_key_pem in kept
 
 
-# --- signing keys -------------------------------------------------------------------------------------------------------
+# --- signing keys -----------------------------------------------------------------------------------------------------
 
 
 def trust(held: authority.Authority, seq: int, keys: list[signing.SigningKey], retired: int = 0) -> bytes:
@@ -208,14 +206,12 @@ def test_a_retired_key_signs_nothing_and_vouches_for_nobody() -> None:
         ring.verify_update(trust(first, 99, keys, retired=1))
 
 
-# --- requests and boxes ---------------------------------------------------------------------------------------------------
+# --- requests and boxes -----------------------------------------------------------------------------------------------
 
 
 def test_a_request_for_a_certificate_says_who_signed_and_for_which_key() -> None:
     old, new = certificates.new_key(), certificates.new_key()
-    found = certificate_renewal.verify_request(
-        CLUSTER, certificate_renewal.request(CLUSTER, C, old, new, uses=False)
-    )
+    found = certificate_renewal.verify_request(CLUSTER, certificate_renewal.request(CLUSTER, C, old, new, uses=False))
     digests = [certificates.key_digest(certificates.private_key(pem).public_key()) for pem in (old, new)]
     assert (found.server_id, found.signer, found.digest, found.uses) == (C, *digests, False)
 
@@ -256,9 +252,7 @@ def test_a_rejected_renewal_request_names_its_fault(changes: dict[str, object], 
         certificate_renewal.request(CLUSTER, C, key, key, uses=False), type=certificate_renewal.Request
     )
     with pytest.raises(errors.UnauthenticatedError, match=message):
-        certificate_renewal.verify_request(
-            CLUSTER, msgspec.msgpack.encode(msgspec.structs.replace(request, **changes))
-        )
+        certificate_renewal.verify_request(CLUSTER, msgspec.msgpack.encode(msgspec.structs.replace(request, **changes)))
 
 
 @given(st.binary(max_size=300))

@@ -12,9 +12,7 @@ from nodeagent.servershell import events as agent_events
 
 SHOP = names.RoleName("shop")
 OLD, NEW = (
-    events.DesiredRole(
-        SHOP, "process", {"artifacts": {"app": f"shop/{n}@sha256:{n * 64}"}}, "n1", "north", "127.0.0.1"
-    )
+    events.DesiredRole(SHOP, "process", {"artifacts": {"app": f"shop/{n}@sha256:{n * 64}"}}, "n1", "north", "127.0.0.1")
     for n in "12"
 )
 STARTED = (events.RoleStarted(SHOP), events.HealthReported(SHOP, role.Report(role.Health.HEALTHY)))
@@ -26,9 +24,7 @@ class Worker:
 
     def feed(self, *inputs):
         outputs = [output for event in inputs for output in self.machine.handle(event, self.now)]
-        self.ack = next(
-            (one.ack.roles[0] for one in reversed(outputs) if isinstance(one, events.AckReady)), self.ack
-        )
+        self.ack = next((one.ack.roles[0] for one in reversed(outputs) if isinstance(one, events.AckReady)), self.ack)
         return [one for one in outputs if isinstance(one, events.Start | events.Apply | events.Stop)]
 
 

@@ -224,9 +224,7 @@ def test_remembered_parameters_are_fallen_back_on_in_the_next_life() -> None:
 def test_a_node_that_was_given_up_starts_with_the_remembered_parameters() -> None:
     node = Node()
     given_up = events.CrashLoop("crash_loop", "the node ended 3 times")
-    started = node.feed(
-        events.LastGoodLoaded((wanted(a=1),)), events.Configured(view(2), (wanted(a=2),), given_up)
-    )
+    started = node.feed(events.LastGoodLoaded((wanted(a=1),)), events.Configured(view(2), (wanted(a=2),), given_up))
     assert started == [events.Start(ONE, wanted(a=1))]
     assert node.says() == (2, "accepted", "failed", "crash_loop")
 

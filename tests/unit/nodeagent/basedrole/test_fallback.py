@@ -1,4 +1,6 @@
-"""A program that runs with earlier parameters still gets the current address of its database, and still needs a lease."""
+"""A program that runs with earlier parameters still gets the current address of its database, and still
+needs a lease.
+"""
 
 import msgspec
 import pytest
@@ -15,27 +17,19 @@ def program(release, database=None, **params):
     written = {"command": [release, *(["{address:db1}"] if database else [])], **params}
     values = {"address:db1": database} if database else {}
     plain = wanted(**references.fill(written, values))
-    return msgspec.structs.replace(
-        plain, type="process", written=written if values else None, references=values
-    )
+    return msgspec.structs.replace(plain, type="process", written=written if values else None, references=values)
 
 
 def node_with(first):
     node = Node()
-    node.feed(
-        events.Configured(view(1), (first,)), events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY)
-    )
+    node.feed(events.Configured(view(1), (first,)), events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     return node
 
 
 def fail(node, broken, **more):
     """Let the parameters crash, and return those with which the program starts instead."""
-    node.feed(
-        events.Configured(view(2), (broken,), **more), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE)
-    )
-    (start,) = node.feed(
-        events.RoleStarted(ONE), events.HealthReported(ONE, FAILED), events.RoleStopped(ONE)
-    )[-1:]
+    node.feed(events.Configured(view(2), (broken,), **more), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE))
+    (start,) = node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, FAILED), events.RoleStopped(ONE))[-1:]
     node.feed(events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
     return start.wanted
 
@@ -76,9 +70,7 @@ def client(release, password):
 def test_a_fallback_tries_the_new_password_and_then_the_old_one():
     node = node_with(client("good", 1))
     assert fail(node, client("broken", 2)) == client("good", 2)
-    assert node.feed(events.HealthReported(ONE, FAILED), events.RoleStopped(ONE))[-1].wanted == client(
-        "good", 1
-    )
+    assert node.feed(events.HealthReported(ONE, FAILED), events.RoleStopped(ONE))[-1].wanted == client("good", 1)
 
 
 def test_a_program_that_fails_with_only_a_new_password_returns_to_the_old_one():
@@ -87,9 +79,7 @@ def test_a_program_that_fails_with_only_a_new_password_returns_to_the_old_one():
 
 def test_a_program_that_rejects_its_new_parameters_still_gets_the_new_password():
     node = node_with(client("good", 1))
-    node.feed(
-        events.Configured(view(2), (client("invalid", 2),)), events.RoleRefused(ONE, "check_failed", "")
-    )
+    node.feed(events.Configured(view(2), (client("invalid", 2),)), events.RoleRefused(ONE, "check_failed", ""))
     assert node.done[-1].new == client("good", 2)
 
 

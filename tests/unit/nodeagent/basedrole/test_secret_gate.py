@@ -12,9 +12,7 @@ def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_
     payloads = [secret_values.new_payload(value) for value in (b"old", b"new")]
     pins = [secret_values.pin_of(number, payload) for number, payload in enumerate(payloads, 1)]
     old, new = (
-        events.DesiredRole(
-            name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", ""
-        )
+        events.DesiredRole(name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", "")
         for pin in pins
     )
     cache.write(pins[0], payloads[0])
@@ -37,9 +35,7 @@ def test_a_role_that_was_healthy_only_briefly_can_start_with_its_old_secret_afte
     name = names.RoleName("shop")
     pins = [secret_values.pin_of(number, secret_values.new_payload(b"value")) for number in (1, 2)]
     old, new = (
-        events.DesiredRole(
-            name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", ""
-        )
+        events.DesiredRole(name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", "")
         for pin in pins
     )
     slot = role_state.RoleMachine(name, None)

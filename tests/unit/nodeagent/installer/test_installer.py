@@ -70,9 +70,7 @@ def test_the_scripts_of_a_release_have_the_syntax_of_the_oldest_python_that_inst
 def test_the_local_client_is_installed_at_a_path_without_a_version(tmp_path):
     install(small_releases.folder(tmp_path, "1.0") / "install.py", tmp_path / "opt")
     program = "import tiercast; print(tiercast.Local('/srv').path)"
-    done = run(
-        "env", "-C", tmp_path, f"PYTHONPATH={tmp_path}/opt/lib", release_builds.PYTHON, "-S", "-c", program
-    )
+    done = run("env", "-C", tmp_path, f"PYTHONPATH={tmp_path}/opt/lib", release_builds.PYTHON, "-S", "-c", program)
     assert done.stdout == "/srv/run/view.sock\n"
 
 
@@ -80,19 +78,13 @@ def test_the_python_settings_of_a_calling_program_do_not_break_the_command(tmp_p
     install(small_releases.folder(tmp_path, "1.0") / "install.py", tmp_path / "opt")
     (tmp_path / "coordinator.py").write_text("raise SystemExit(3)")
     for variable in ("PYTHONPATH", "PYTHONHOME"):
-        assert (
-            run("env", f"{variable}={tmp_path}", tmp_path / "opt/bin/tiercast", "version").stdout == "1.0\n"
-        )
+        assert run("env", f"{variable}={tmp_path}", tmp_path / "opt/bin/tiercast", "version").stdout == "1.0\n"
 
 
 def test_every_wheel_of_every_platform_is_pinned():
-    for platform in (
-        wheels.Platform(one, python) for one in wheels.ARCHITECTURES for python in wheels.PYTHONS
-    ):
+    for platform in (wheels.Platform(one, python) for one in wheels.ARCHITECTURES for python in wheels.PYTHONS):
         needed = wheels.needed(release_builds.CHECKOUT, platform)
-        assert wheels.best(pins.read(wheels.LOCK), platform, needed).keys() == needed.keys(), (
-            "run `make lock`"
-        )
+        assert wheels.best(pins.read(wheels.LOCK), platform, needed).keys() == needed.keys(), "run `make lock`"
 
 
 def test_a_cached_wheel_with_another_digest_is_rejected(tmp_path):
@@ -186,9 +178,7 @@ def on_probation(directory, code, **probation):
         ("pass", 0, "1.0", "status 0"),
     ],
 )
-def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_probation(
-    tmp_path, code, starts, version, cause
-):
+def test_the_launcher_keeps_a_new_version_only_if_that_ends_its_probation(tmp_path, code, starts, version, cause):
     prefix = on_probation(tmp_path, code, starts=starts)
     assert run(prefix / "bin" / "tiercast", "server", "run").stdout == f"{version}\n"
     state = launcher.read(prefix)

@@ -33,9 +33,7 @@ class World:
         self.log, self.active, self.broken = root / "log", root / "active", root / "broken"
         self.active.write_text("inactive", encoding="utf-8")
         script = root / "systemctl"
-        script.write_text(
-            CALLED.format(log=self.log, active=self.active, broken=self.broken), encoding="utf-8"
-        )
+        script.write_text(CALLED.format(log=self.log, active=self.active, broken=self.broken), encoding="utf-8")
         script.chmod(0o755)
         booted, units, shipped = root / "booted", root / "units", root / "shipped"
         for folder in (booted, units, shipped, root / "c1" / "identity"):
@@ -53,9 +51,7 @@ class World:
 
     def called(self) -> list[str]:
         changes = ("daemon-reload", "enable", "disable", "restart", "stop")
-        return [
-            line for line in self.log.read_text(encoding="utf-8").splitlines() if line.startswith(changes)
-        ]
+        return [line for line in self.log.read_text(encoding="utf-8").splitlines() if line.startswith(changes)]
 
 
 @pytest.fixture
@@ -92,9 +88,7 @@ def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world
     assert [line.split()[0] for line in reported] == ["wrote", "wrote", "enabled", "started"]
     assert "%N-programs.service" in unit["Unit"]["Wants"]
     assert "%N-programs.service" in unit["Unit"]["After"]
-    programs = read((world.machine.units / "tiercast-programs.service").read_text(encoding="utf-8"))[
-        "Service"
-    ]
+    programs = read((world.machine.units / "tiercast-programs.service").read_text(encoding="utf-8"))["Service"]
     assert (programs["Delegate"], programs["KillMode"]) == ("yes", "process")
 
 
@@ -123,9 +117,7 @@ def test_a_dry_run_needs_neither_systemd_nor_root_and_changes_nothing(
     assert list(world.machine.units.iterdir()) == []
 
 
-def test_each_refusal_names_its_cause_and_nothing_is_written(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_refusal_names_its_cause_and_nothing_is_written(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(errors.UsageError, match="user 'nobody-here' does not exist"):
         world.install(user="nobody-here")
     with (

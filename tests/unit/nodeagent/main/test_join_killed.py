@@ -80,9 +80,7 @@ class Mic:
 
 
 def means() -> join_server.Dependencies:
-    return join_server.Dependencies(
-        mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None
-    )
+    return join_server.Dependencies(mic_world.Clock(), mic_world.Random(), lambda _s: None, lambda _text: None)
 
 
 @pytest.fixture

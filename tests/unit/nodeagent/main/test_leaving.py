@@ -173,14 +173,8 @@ def test_one_whose_parents_are_merely_away_keeps_its_identity(
 ) -> None:
     machine = make(None)
 
-    def away(
-        layout: settings.ServerDirectoryLayout, cluster: str, verb: str, data: bytes = b""
-    ) -> tuple[str, bytes]:
-        return (
-            (requests.UNREACHABLE, b"")
-            if verb == join_messages.LEAVE
-            else machine.ask(layout, cluster, verb, data)
-        )
+    def away(layout: settings.ServerDirectoryLayout, cluster: str, verb: str, data: bytes = b"") -> tuple[str, bytes]:
+        return (requests.UNREACHABLE, b"") if verb == join_messages.LEAVE else machine.ask(layout, cluster, verb, data)
 
     monkeypatch.setattr(control_client, "request_with_code", away)
     with pytest.raises(errors.NoCoordinatorError, match="cannot notify the coordinator"):

@@ -108,9 +108,7 @@ async def test_a_role_that_refers_gets_the_active_instance_at_once_and_each_late
         one.accept(alone())
         active_state.write_active_instances(tmp_path, SECOND)
         one.accept(document())
-        assert list(one.used())[1:] == [SECOND_USES], (
-            "it is never started with the address of another instance"
-        )
+        assert list(one.used())[1:] == [SECOND_USES], "it is never started with the address of another instance"
         active_state.write_active_instances(tmp_path, {})
         await one.until_last(FIRST_USES)
         one.accept(alone())

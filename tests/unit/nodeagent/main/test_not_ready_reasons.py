@@ -12,9 +12,7 @@ WAITING = "waiting for its secrets from the coordinator"
 
 
 def test_run_job_says_what_the_job_is_waiting_for(tmp_path, monkeypatch):
-    state = server_status.RoleStatus(
-        "backup", "job", "progressing", "accepted", "r4", "secret_missing", WAITING
-    )
+    state = server_status.RoleStatus("backup", "job", "progressing", "accepted", "r4", "secret_missing", WAITING)
     monkeypatch.setattr(role_commands._AgentClient, "find", lambda _server, _name: ("node", state))
     with pytest.raises(errors.RefusedError, match=WAITING):
         role_commands.run_job.callback(str(tmp_path), "backup")

@@ -94,9 +94,7 @@ def test_the_installation_stays_for_the_unit_of_another_server(world, tmp_path):
         uninstall(world, "--purge", "--yes", "--unit", "second")
     assert "from which second.service runs" in uninstall(world, "--purge", "--yes")
     assert files(world.prefix) == set(INSTALLED)
-    assert install_service.server_directories_by_unit(world.machine) == {
-        "second.service": str(tmp_path / "c2")
-    }
+    assert install_service.server_directories_by_unit(world.machine) == {"second.service": str(tmp_path / "c2")}
 
 
 def test_an_installation_that_a_process_still_uses_is_kept_with_an_error(world, monkeypatch):

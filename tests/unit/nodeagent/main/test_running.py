@@ -37,7 +37,9 @@ def layout(tmp_path: pathlib.Path) -> settings.ServerDirectoryLayout:
 
 
 def played(monkeypatch: pytest.MonkeyPatch, *lives: BaseException | bool | None) -> list[int]:
-    """Each life of a ServerShell: how it ends, after it had begun; True: it ends well; a bare error: before it began."""
+    """Each life of a ServerShell: how it ends, after it had begun; True: it ends well; a bare error: before
+    it began.
+    """
     left = list(lives)
     lived: list[int] = []
 
@@ -109,9 +111,7 @@ def test_a_server_prefers_given_addresses_to_those_where_it_joined(
 ) -> None:
     file = layout.root / authority.JOINED_FILE
     with pytest.raises(errors.NotFoundError):
-        run_server.save_parent_addresses(
-            settings.ServerDirectoryLayout(layout.root / "nowhere"), ("10.1.0.99",)
-        )
+        run_server.save_parent_addresses(settings.ServerDirectoryLayout(layout.root / "nowhere"), ("10.1.0.99",))
     layout.identity.mkdir(parents=True, exist_ok=True)
     file.write_text('[["10.1.0.11",7401]]')
     run_server.save_parent_addresses(layout, ("10.1.0.99", "[fd00::9]:7402", "10.1.0.11:7401"))

@@ -19,10 +19,7 @@ def rows(
 ) -> dict[str, check_machine.CheckResult]:
     clock = mic_world.Clock()
     clock.now = wall - 1_700_000_000.0
-    return {
-        one.what: one
-        for one in check_machine.run_checks(check_machine.CheckOptions(root, address, None), clock)
-    }
+    return {one.what: one for one in check_machine.run_checks(check_machine.CheckOptions(root, address, None), clock)}
 
 
 def test_a_good_machine_passes_and_the_check_leaves_nothing_behind(tmp_path: pathlib.Path) -> None:

@@ -1,4 +1,6 @@
-"""How one instance follows its grants while its program crashes, its commands fail or hang, and its process is held up."""
+"""How one instance follows its grants while its program crashes, its commands fail or hang, and its process
+is held up.
+"""
 
 import errno
 import functools
@@ -106,9 +108,7 @@ class World:
         with anyio.fail_after(20):
             while True:
                 found = self.node / active_state.FOLDER / "redis1.state"
-                state = (
-                    next(active_state.states(self.node.parent, "redis1"), None) if found.exists() else None
-                )
+                state = next(active_state.states(self.node.parent, "redis1"), None) if found.exists() else None
                 if state is not None and state.mode is mode:
                     return state
                 await anyio.sleep(0.001)
@@ -236,9 +236,7 @@ async def test_a_crashed_program_waits_for_a_synced_standby_even_after_its_host_
     assert world.create().enter_initial_mode() != has_spare
 
 
-async def test_a_standby_that_never_gets_synced_is_degraded(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_standby_that_never_gets_synced_is_degraded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.decide(STANDBY)
     assert world.activity.enter_initial_mode()
     assert world.activity.report(role.Report(role.Health.HEALTHY)).health is role.Health.PROGRESSING
@@ -351,9 +349,7 @@ def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
     assert seen == [0, 0, 0, 0, 0, 6, 6, 6]
 
 
-@pytest.mark.parametrize(
-    ("excuse", "health"), [("", role.Health.DEGRADED), (standby.NEW_SECRET, role.Health.HEALTHY)]
-)
+@pytest.mark.parametrize(("excuse", "health"), [("", role.Health.DEGRADED), (standby.NEW_SECRET, role.Health.HEALTHY)])
 @pytest.mark.parametrize("was_synced", [True, False])
 async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_being_rotated(
     world: World, monkeypatch: pytest.MonkeyPatch, excuse: str, health: role.Health, was_synced: bool
@@ -366,9 +362,7 @@ async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_b
     assert world.activity.report(role.Report(role.Health.HEALTHY)).health is health
 
 
-MARKED = ModeGrant(
-    Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 1), cleared=False
-)
+MARKED = ModeGrant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 1), cleared=False)
 
 
 def run_with_data(world: World) -> pathlib.Path:

@@ -30,9 +30,7 @@ def target(folder, word="{address}", start_timeout="5m"):
 @pytest.mark.parametrize(
     ("word", "had_it", "waits"), [("{address}", True, True), ("{address}", False, False), ("-v", True, False)]
 )
-async def test_a_program_waits_only_for_an_address_that_it_uses_and_has_had(
-    tmp_path, missing, word, had_it, waits
-):
+async def test_a_program_waits_only_for_an_address_that_it_uses_and_has_had(tmp_path, missing, word, had_it, waits):
     if had_it:
         await own_address.wait(target(tmp_path))
     missing[:] = [True, True, True, False]

@@ -71,9 +71,7 @@ async def test_the_starter_gives_the_same_result_as_a_direct_run(role, argv):
 
 @pytest.mark.root
 async def test_the_starter_and_its_commands_run_as_the_user_of_the_role(role):
-    role.command = msgspec.structs.replace(
-        role.command, bounds=effects.Bounds(65534, 65533, (65532,), nice=19)
-    )
+    role.command = msgspec.structs.replace(role.command, bounds=effects.Bounds(65534, 65533, (65532,), nice=19))
     pid = await role.starter()
     for process in (pid, "self"):
         outcome = await role.run("grep", "-E", "^(Uid|Gid|Groups|CapPrm)", f"/proc/{process}/status")

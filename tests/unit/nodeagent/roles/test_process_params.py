@@ -55,9 +55,7 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"ready": {"after": "1s", "address": "127.0.0.1"}}, "address requires a tcp or http probe"),
     ],
 )
-def test_parameters_that_do_not_fit_are_refused_with_the_reason(
-    given: dict[str, Any], expected_text: str
-) -> None:
+def test_parameters_that_do_not_fit_are_refused_with_the_reason(given: dict[str, Any], expected_text: str) -> None:
     with pytest.raises(msgspec.ValidationError) as caught:
         params(**given)
     assert expected_text in str(caught.value)
@@ -161,9 +159,7 @@ def test_a_command_that_was_written_for_a_shell_is_warned_of(command: list[str],
 
 def test_a_relative_program_is_found_where_the_role_says() -> None:
     assert not process_params.find_warnings(params(command=["./run"], directory="/srv/web"))
-    assert not process_params.find_warnings(
-        params(command=["./run"], pre_start=["cp", "/srv/run", "{state}"])
-    )
+    assert not process_params.find_warnings(params(command=["./run"], pre_start=["cp", "/srv/run", "{state}"]))
 
 
 def test_a_secret_in_the_document_is_warned_of_and_not_repeated() -> None:
@@ -237,7 +233,4 @@ def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, w
     ("timeout", "protocol", "newer"), [("40s", 6, ()), ("6m", 6, ("stop.timeout=6m",)), ("6m", 7, ())]
 )
 def test_an_older_server_does_not_get_a_long_stop(timeout, protocol, newer):
-    assert (
-        process_params.unsupported_params({"command": ["run"], "stop": {"timeout": timeout}}, protocol)
-        == newer
-    )
+    assert process_params.unsupported_params({"command": ["run"], "stop": {"timeout": timeout}}, protocol) == newer

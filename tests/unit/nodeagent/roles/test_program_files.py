@@ -22,9 +22,7 @@ def put(files: program_files.Files, **given: str) -> None:
 
 
 def present(files: program_files.Files) -> dict[str, str]:
-    return {
-        path.name: path.read_text(encoding="utf-8") for path in files.directory.iterdir() if path.is_file()
-    }
+    return {path.name: path.read_text(encoding="utf-8") for path in files.directory.iterdir() if path.is_file()}
 
 
 def test_what_is_not_listed_any_more_goes_and_what_the_program_made_stays(tmp_path: pathlib.Path) -> None:

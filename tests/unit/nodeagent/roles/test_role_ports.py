@@ -12,8 +12,8 @@ def test_a_program_that_listens_on_another_address_is_found_by_its_port() -> Non
         assert ports.other_listening_address("127.0.0.2", port) == "127.0.0.1"
         assert ports.other_listening_address("127.0.0.1", port) == ""
         assert probes._connection_failure("127.0.0.2", port) == (
-            f"cannot connect to 127.0.0.2:{port}; a program is listening on 127.0.0.1:{port} instead, so make it listen on {{address}}, "
-            "or give the probe `address: 127.0.0.1`"
+            f"cannot connect to 127.0.0.2:{port}; a program is listening on 127.0.0.1:{port} instead, so make it "
+            "listen on {address}, or give the probe `address: 127.0.0.1`"
         )
     assert ports.other_listening_address("127.0.0.2", port) == ""
     assert probes._connection_failure("127.0.0.2", port) == f"cannot connect to 127.0.0.2:{port}"

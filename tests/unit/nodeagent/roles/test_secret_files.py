@@ -136,9 +136,7 @@ def test_the_compiler_fills_in_the_name_and_leaves_the_placeholders_to_the_serve
         files={"a": template},
     )
     shop = next(
-        one
-        for one in source_documents.roles(change).values()
-        if one.site == "b002" and "secrets" in one.params
+        one for one in source_documents.roles(change).values() if one.site == "b002" and "secrets" in one.params
     )
     assert shop.params["secrets"] == {"db": {"from": "db/b002"}}
     assert (shop.params["command"][1], shop.params["files"]["a"]) == ("{secret:db}", "{secret_value:db}")

@@ -43,14 +43,14 @@ def document(shop="1", signs="1", *, declared=("shop", "signs"), ports=PORTS, se
 
 def owed(revision, application, period=WINDOW, *, withdrawn=False):
     """Return a pending change of n1."""
-    change = objects.PendingChange(
-        revision, objects.RestartConditions(period), withdrawn, application=application
-    )
+    change = objects.PendingChange(revision, objects.RestartConditions(period), withdrawn, application=application)
     return msgspec.structs.replace(restarts.with_servers(change, ["n1"], ["n1"]), others=("n1",))
 
 
 class Server:
-    """Carries out the outputs of the agent's state machine. The worker processes are ready as soon as they are configured."""
+    """Carries out the outputs of the agent's state machine. The worker processes are ready as soon as they are
+    configured.
+    """
 
     def __init__(self, body):
         self.made, self.now, self.wall = cluster.Cluster(), 1.0, CLOSED
@@ -97,9 +97,7 @@ class Server:
         self._take(tuple(one.raw for one in signed), body)
         if staged:
             chunk = self._chunk(staged[1])
-            self._perform(
-                self.shell.on_imported(self.shell.verifier.on_chunk(names.LinkId(0), chunk), self.now)
-            )
+            self._perform(self.shell.on_imported(self.shell.verifier.on_chunk(names.LinkId(0), chunk), self.now))
         self.wait()
 
     def _take(self, raws, body):
@@ -150,9 +148,7 @@ class Server:
                     for link in (link for link in links if link in self.workers):
                         self._from_worker(
                             link,
-                            self.workers[link][0].handle(
-                                protocol_events.FrameReceived(link, frame), self.now
-                            ),
+                            self.workers[link][0].handle(protocol_events.FrameReceived(link, frame), self.now),
                         )
 
     def _spawn(self, name):
@@ -166,9 +162,7 @@ class Server:
         self.feed(events.NodeStarted(name, process))
         self.feed(protocol_events.ChildConnected(link, names.ServerId(f"process {link}")))
         worker.begin(self.now)
-        self._from_worker(
-            link, worker.handle(protocol_events.Opened(1, link, names.ServerId("process 1")), self.now)
-        )
+        self._from_worker(link, worker.handle(protocol_events.Opened(1, link, names.ServerId("process 1")), self.now))
 
     def exit(self, program):
         for link, (worker, process) in list(self.workers.items()):
@@ -186,10 +180,7 @@ class Server:
                 for role in output.roles:
                     if self.history[role.name][-1:] != [version := role.params["command"][1]]:
                         self.history[role.name].append(version)
-                ready = (
-                    messages.RoleAck(one.name, messages.Level.READY, messages.Outcome.OK)
-                    for one in output.roles
-                )
+                ready = (messages.RoleAck(one.name, messages.Level.READY, messages.Outcome.OK) for one in output.roles)
                 ack = acks.roll_up(output.view.version, output.view.digest, ready)
                 self._from_worker(link, self.workers[link][0].report(ack, self.now))
 

@@ -21,8 +21,7 @@ def document(shop, *, first_port=9000, note=""):
         "servers": {"n1": {"interfaces": {"lan": "10.2.0.11"}}},
         "templates": {"shop": {"type": "process", "params": {"command": ["shop", shop]}}},
         "roles": {
-            name: {"like": "shop", "params": {"ready": {"tcp": port}}}
-            for port, name in enumerate(COPIES, first_port)
+            name: {"like": "shop", "params": {"ready": {"tcp": port}}} for port, name in enumerate(COPIES, first_port)
         },
         "structure": {"north": {"n1": list(COPIES)}},
     }

@@ -76,9 +76,7 @@ def other_directory(instance: Instance) -> None:
     [
         lambda one: shutil.rmtree(one.state),
         lambda one: (one.state / instance_data.MARKER).write_bytes(b"\xff{"),
-        lambda one: (
-            (one.state / instance_data.MARKER).unlink() or os.mkfifo(one.state / instance_data.MARKER)
-        ),
+        lambda one: (one.state / instance_data.MARKER).unlink() or os.mkfifo(one.state / instance_data.MARKER),
         lambda one: shutil.rmtree(one.directory),
         lambda one: (one.directory / data_files.MARKER_COPY).write_text('{"marker": ["another", 9]}'),
     ],
@@ -134,9 +132,7 @@ def test_a_folder_that_the_program_has_emptied_has_lost_nothing(tmp_path, is_nam
 
 
 @pytest.mark.parametrize(("is_named", "has_files"), [(False, True), (False, False), (True, True)])
-def test_another_directory_may_hold_code_but_another_data_directory_needs_the_marker(
-    tmp_path, is_named, has_files
-):
+def test_another_directory_may_hold_code_but_another_data_directory_needs_the_marker(tmp_path, is_named, has_files):
     instance = Instance(tmp_path, is_named=is_named)
     marker = instance.marker(UNMARKED, Mode.ACTIVE)
     other_directory(instance)
@@ -192,17 +188,12 @@ def test_a_standby_that_refills_an_emptied_folder_does_not_get_its_marker_back(
 
 
 @pytest.mark.parametrize(("is_plain", "mode"), [(False, "stopped"), (True, "unknown")])
-def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_standby(
-    tmp_path, is_plain, mode
-):
+def test_the_last_report_of_an_instance_does_not_describe_the_same_role_without_standby(tmp_path, is_plain, mode):
     layout = Instance(tmp_path).layout
     stopped = active_state.State(Mode.STOPPED, active_state.own_process())
     active_state.write_state(layout.nodes / "node", "r1", stopped)
     running = [active_roles.WorkerSummary("node", ("r1",), stopped=False)]
-    assert (
-        active_roles.instance_state(layout, running, "r1", active_roles.DataSettings(is_plain=is_plain)).mode
-        == mode
-    )
+    assert active_roles.instance_state(layout, running, "r1", active_roles.DataSettings(is_plain=is_plain)).mode == mode
 
 
 @pytest.mark.parametrize(

@@ -49,9 +49,7 @@ class Server:
 
     async def put(self, path, content, role="backup", **more):
         ticket, digest = await self.requests.issue_ticket(None), hashlib.sha256(content).hexdigest()
-        await self.requests.put(
-            exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest, **more)
-        )
+        await self.requests.put(exec_orders.Put(*HEAD, ticket, role, path, "prices.csv", len(content), digest, **more))
         return ticket
 
     async def connect(self, port, **more):
@@ -65,9 +63,7 @@ class Server:
         while True:
             start = max(0, offset - 10)
             piece = data[start : start + 50_000]
-            order = exec_orders.Write(
-                *HEAD, ticket, start, piece, is_last and start + len(piece) == len(data), 30
-            )
+            order = exec_orders.Write(*HEAD, ticket, start, piece, is_last and start + len(piece) == len(data), 30)
             written = await self.requests.write(order)
             offset = written.offset
             if written.is_closed or (offset == len(data) and not is_last):
@@ -116,9 +112,7 @@ async def test_no_shell_interprets_the_arguments_and_excess_output_is_counted(se
     assert (await server.finish(await server.start("sleep", "60", timeout_s=0.01)))[1].state == "timed-out"
 
 
-async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_queried_it(
-    server, monkeypatch
-):
+async def test_an_order_starts_nothing_twice_late_or_after_the_coordinator_has_queried_it(server, monkeypatch):
     used = await server.start("true")
     assert await rejection(server.start("true", ticket=used)) == "not_started"
     withheld = await server.requests.issue_ticket(None)
@@ -157,14 +151,10 @@ async def test_a_command_ends_when_the_coordinator_falls_silent(server, monkeypa
 
 async def test_a_terminal_has_the_callers_size_and_gets_repeated_keystrokes_once(server):
     terminal = exec_messages.Terminal(40, 100)
-    ticket = await server.start(
-        "sh", "-c", 'printf ">"; read a; echo "[$a]"; stty size </dev/tty', terminal=terminal
-    )
+    ticket = await server.start("sh", "-c", 'printf ">"; read a; echo "[$a]"; stty size </dev/tty', terminal=terminal)
     await server.read(ticket)
     for keys in (b"ab", b"abc\n"):
-        assert await server.requests.input(
-            exec_orders.TerminalInput(*HEAD, ticket, 0, keys, terminal)
-        ) == len(keys)
+        assert await server.requests.input(exec_orders.TerminalInput(*HEAD, ticket, 0, keys, terminal)) == len(keys)
     assert (await server.finish(ticket))[0].endswith(b"[abc]\r\n40 100\r\n")
 
 
@@ -250,9 +240,7 @@ async def test_a_user_alone_allows_no_role_upload_or_port(server):
 
 
 @pytest.mark.parametrize("is_mounted", [False, True])
-async def test_an_upload_resumes_and_replaces_its_destination_only_when_it_is_complete(
-    server, monkeypatch, is_mounted
-):
+async def test_an_upload_resumes_and_replaces_its_destination_only_when_it_is_complete(server, monkeypatch, is_mounted):
     target, rename = server.state / "import" / "prices.csv", os.rename
     target.parent.mkdir()
     target.write_bytes(b"old")
@@ -312,9 +300,16 @@ async def test_a_connection_reaches_a_listed_port_and_passes_on_the_end_of_its_i
 
 @pytest.mark.parametrize(
     ("source", "replaced", "copy", "folder"),
-    [(0o600, None, 0o600, 0o700), (0o640, None, 0o640, 0o750), (0o777, None, 0o644, 0o755),
-     (0o600, 0o644, 0o600, None), (0o644, 0o775, 0o755, None), (0o400, 0o755, 0o700, None), (0o644, 0o600, 0o600, None)],
-)  # fmt: skip
+    [
+        (0o600, None, 0o600, 0o700),
+        (0o640, None, 0o640, 0o750),
+        (0o777, None, 0o644, 0o755),
+        (0o600, 0o644, 0o600, None),
+        (0o644, 0o775, 0o755, None),
+        (0o400, 0o755, 0o700, None),
+        (0o644, 0o600, 0o600, None),
+    ],
+)
 async def test_an_upload_is_never_more_open_than_its_source(server, source, replaced, copy, folder):
     target = server.state / "import" / "prices.csv"
     if replaced is not None:
@@ -331,9 +326,7 @@ async def test_an_upload_is_never_more_open_than_its_source(server, source, repl
 @pytest.fixture
 def listener(server):
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        server.terms = server.terms._replace(
-            consent=CONSENT._replace(ports=frozenset({listening.getsockname()[1]}))
-        )
+        server.terms = server.terms._replace(consent=CONSENT._replace(ports=frozenset({listening.getsockname()[1]})))
         yield listening
 
 

@@ -51,9 +51,7 @@ async def test_a_program_reads_what_its_server_reports_instead_of_an_older_publi
         await writes.write("put", f"status/a1/{name}", b"open", EVERYTHING)
 
     async def published(_selection):
-        items = tuple(
-            kv.Item(key=f"/kv/status/{name}", value="old") for name in ("a1/gone", "a1/till", "a2/till")
-        )
+        items = tuple(kv.Item(key=f"/kv/status/{name}", value="old") for name in ("a1/gone", "a1/till", "a2/till"))
         return kv.LocalKeys(generation=1, revision=7, age_s=0, items=items)
 
     async def read(key, allowed=EVERYTHING, *, prefix=True):

@@ -1,4 +1,6 @@
-"""After an upgrade the nodes of a server are restarted one by one with the new program, those of others on request only."""
+"""After an upgrade the nodes of a server are restarted one by one with the new program, those of others on request
+only.
+"""
 
 import msgspec
 
@@ -50,9 +52,7 @@ def test_the_systems_own_nodes_are_restarted_one_by_one_and_mic_last() -> None:
     order = played(made)
     assert order
     assert all(types(made, name) <= {"mic", "ic", "dc", "ws"} for name in order)
-    assert [("mic" in types(made, name)) for name in order] == sorted(
-        "mic" in types(made, name) for name in order
-    )
+    assert [("mic" in types(made, name)) for name in order] == sorted("mic" in types(made, name) for name in order)
     made.refresh.begin(made.nodes, everything=False)
     assert played(made) == [], "they run the new program"
 

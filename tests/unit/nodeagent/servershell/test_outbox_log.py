@@ -100,9 +100,7 @@ def test_a_rejected_entry_never_appears_and_its_id_is_not_used(machine, monkeypa
     assert undelivered(outbox) == undelivered(machine.open()) == [b"first", b"third"]
 
 
-def test_delivered_entries_are_kept_from_their_delivery_on_and_undelivered_ones_for_ever(
-    machine, monkeypatch
-):
+def test_delivered_entries_are_kept_from_their_delivery_on_and_undelivered_ones_for_ever(machine, monkeypatch):
     monkeypatch.setattr(log, "FILE_ENTRIES", 1)
     outbox, start = machine.open(), machine.clock.wall()
     positions = [outbox.append([b"%d" % number])[0] for number in range(4)]
@@ -159,12 +157,8 @@ def deliver(outbox, cursors):
     values = []
     outbox.confirm(cursors)
     while (found := outbox.read(messages.START))[1]:
-        part = messages.EntryRange(
-            SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]]
-        )
-        accepted, cursors = receiving.select_new_entries(
-            messages.Outbox(cursors, messages.Capacity(10**9), 40), part
-        )
+        part = messages.EntryRange(SALES, messages.START, found[0], [(one.number, one.value) for one in found[1]])
+        accepted, cursors = receiving.select_new_entries(messages.Outbox(cursors, messages.Capacity(10**9), 40), part)
         values += (value for _position, value in accepted)
         outbox.confirm(cursors)
     return values, cursors
@@ -232,9 +226,7 @@ async def test_a_full_disk_evicts_copies_of_delivered_entries_but_no_undelivered
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("origin", [log.SendIdentity(id="sale-1"), log.SendIdentity(request="abc")])
-async def test_a_repeated_send_appends_nothing_even_after_a_restart_and_a_change_of_the_prefix(
-    machine, origin
-):
+async def test_a_repeated_send_appends_nothing_even_after_a_restart_and_a_change_of_the_prefix(machine, origin):
     stored, results = spool.Spool(machine.root, machine.clock, machine.random), []
 
     async def send():
@@ -313,9 +305,7 @@ async def test_a_batch_stops_at_a_conflict_and_its_repetition_appends_only_the_r
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("file_entries", [1, 100])
-async def test_a_small_entry_does_not_overtake_one_of_its_batch_that_did_not_fit(
-    machine, monkeypatch, file_entries
-):
+async def test_a_small_entry_does_not_overtake_one_of_its_batch_that_did_not_fit(machine, monkeypatch, file_entries):
     monkeypatch.setattr(limits, "OUTBOX_BYTES", 1000)
     monkeypatch.setattr(log, "FILE_ENTRIES", file_entries)
     stored = spool.Spool(machine.root, machine.clock, machine.random)

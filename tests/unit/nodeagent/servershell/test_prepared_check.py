@@ -19,9 +19,7 @@ SERVER = names.ServerName("n1")
 CATALOGUE = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
 
 
-def document(
-    address: str = "127.0.0.1", former: tuple[str, ...] = (), **roles: dict[str, Any]
-) -> expansion.Expanded:
+def document(address: str = "127.0.0.1", former: tuple[str, ...] = (), **roles: dict[str, Any]) -> expansion.Expanded:
     plain = {
         "schema": model.SCHEMA,
         "general": {"master_domain": "acme"},
@@ -95,9 +93,7 @@ def test_what_runs_now_is_never_held_against_what_comes(taken: int) -> None:
         ("127.0.0.2", (), [("web", "port")]),
     ],
 )
-def test_a_port_at_a_new_address_is_taken_only_if_no_running_role_holds_it(
-    holder_address, former, expected
-) -> None:
+def test_a_port_at_a_new_address_is_taken_only_if_no_running_role_holds_it(holder_address, former, expected) -> None:
     with socket.socket() as holder:
         holder.bind((holder_address, 0))
         holder.listen(1)

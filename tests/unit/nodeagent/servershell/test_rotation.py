@@ -65,9 +65,7 @@ def test_the_active_instance_goes_first_unless_its_settings_change_too(tuning, p
     assert [one for one in ("a1", "a2") if rotation.for_switch(old, new, one, promoted).is_provider] == first
 
 
-@pytest.mark.parametrize(
-    "delay", [{}, {"is_held": True}, {"frozen_until": NIGHT}], ids=["window", "pause", "freeze"]
-)
+@pytest.mark.parametrize("delay", [{}, {"is_held": True}, {"frozen_until": NIGHT}], ids=["window", "pause", "freeze"])
 def test_a_client_follows_its_database_whatever_delays_it(delay):
     assert not waiting("a2", WAITING, NOON, **delay).is_due
     assert waiting("a2", SWITCHED, NOON, **delay).is_due
@@ -141,21 +139,15 @@ def test_the_database_asks_its_clients_again_about_a_newer_revision(is_in_flight
     assert machine.is_due
 
 
-@pytest.mark.parametrize(
-    "obstacle", [{"lacks": "the secret db/a"}, {"may_be_busy": True}, {"is_behind": True}]
-)
+@pytest.mark.parametrize("obstacle", [{"lacks": "the secret db/a"}, {"may_be_busy": True}, {"is_behind": True}])
 def test_the_database_waits_until_its_clients_can_follow(obstacle):
     client = rotation.Progress({"shopa2": (OLD,)}, (NEW,), reason="turn")
     assert waiting("a1", client, NIGHT).is_due
-    assert (
-        "a2, which shares the secret db/a" in waiting("a1", replace(client, **obstacle), NIGHT).status_note[1]
-    )
+    assert "a2, which shares the secret db/a" in waiting("a1", replace(client, **obstacle), NIGHT).status_note[1]
 
 
 def test_a_client_that_may_start_opens_the_window_of_its_database():
-    report = waiting("a2", replace(WAITING, reason="window"), NIGHT).progress(
-        rotation.Progress(wanted=(NEW,))
-    )
+    report = waiting("a2", replace(WAITING, reason="window"), NIGHT).progress(rotation.Progress(wanted=(NEW,)))
     assert waiting("a1", report, NOON).is_due
 
 
@@ -168,13 +160,9 @@ def test_a_follower_lets_the_coordinator_queue_it_if_keep_depends_on_other_sites
 
 
 @pytest.mark.parametrize(("has_failed", "protected"), [(False, 1), (True, 0)])
-def test_a_follower_takes_its_turn_unless_its_replica_is_useless_and_the_other_has_failed(
-    has_failed, protected
-):
+def test_a_follower_takes_its_turn_unless_its_replica_is_useless_and_the_other_has_failed(has_failed, protected):
     permit = restart_permits.Request(5, "", 1, (("shopa2", "shop"),))
-    _, request = waiting("a2", replace(SWITCHED, has_failed=has_failed), NOON, permit=permit).next_request(
-        0.0
-    )
+    _, request = waiting("a2", replace(SWITCHED, has_failed=has_failed), NOON, permit=permit).next_request(0.0)
     assert (len(request.restarts), request.counts_fallbacks) == (protected, True)
 
 

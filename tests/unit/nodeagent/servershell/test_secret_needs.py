@@ -10,8 +10,7 @@ BOTH = frozenset({FIRST, SECOND})
 def test_a_secret_is_deleted_after_a_grace_period_unless_a_role_may_fall_back_to_it():
     needs, stored = secret_needs.SecretFetchPlanner(), {FIRST.pin, SECOND.pin, "unused"}
     deleted = [
-        needs.decide(frozenset({FIRST}), stored, {SECOND.pin}, now).delete
-        for now in (0.0, secret_needs.GRACE_S)
+        needs.decide(frozenset({FIRST}), stored, {SECOND.pin}, now).delete for now in (0.0, secret_needs.GRACE_S)
     ]
     assert deleted == [set(), {"unused"}]
 

@@ -32,10 +32,7 @@ class Sender:
 
 
 def encode(**fields):
-    return (
-        json.dumps({"write": "send", "key": "sales/", "value": "sale", "keep": True} | fields).encode()
-        + b"\n"
-    )
+    return json.dumps({"write": "send", "key": "sales/", "value": "sale", "keep": True} | fields).encode() + b"\n"
 
 
 @pytest.fixture
@@ -102,9 +99,7 @@ async def test_a_withdrawn_permission_ends_a_burst(sender):
 
 
 async def test_other_work_and_a_request_in_several_parts_interrupt_a_burst(sender):
-    written, _is_committed = await sender.writes.write(
-        "send", "sales/", b"other", test_local_writes.EVERYTHING
-    )
+    written, _is_committed = await sender.writes.write("send", "sales/", b"other", test_local_writes.EVERYTHING)
     assert int(written.id[-10:]) == 3
     assert int((await sender.send())["id"][-10:]) == 4
     assert (await sender.writes.backlog()).entries == 4

@@ -104,9 +104,7 @@ def test_a_jump_of_the_machines_clock_and_a_slow_drift_are_corrected(tmp_path, m
     assert hear(agent, machine, 30 * 86400, 300) == (False, 300)
 
 
-@pytest.mark.parametrize(
-    ("error_s", "jump_s", "is_doubtful"), [(0, 3600, True), (-3600, 0, False), (3600, 0, False)]
-)
+@pytest.mark.parametrize(("error_s", "jump_s", "is_doubtful"), [(0, 3600, True), (-3600, 0, False), (3600, 0, False)])
 def test_a_restarted_agent_knows_which_clock_has_jumped(tmp_path, machine, error_s, jump_s, is_doubtful):
     before = server_time.PersistentClock(tmp_path, machine)
     hear(before, machine, 10)

@@ -105,9 +105,7 @@ def test_the_turns_keep_replicas_up(keep, keep_per, turns):
         for site in branches.ZONES:
             plain["roles"][f"ic{site}"]["enabled"] = False
 
-    found = replica_sets.restart_order(
-        expansion.expand(branches.document(change=without_relays)), keep, keep_per
-    )
+    found = replica_sets.restart_order(expansion.expand(branches.document(change=without_relays)), keep, keep_per)
     assert "".join(str(found[name]) for name in branches.SERVERS) == turns
 
 
@@ -267,9 +265,7 @@ def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
 def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replicas, is_cut_off):
     own = objects.Admission(1, 1, "id-a1", "", objects.AdmissionState.PLACED, "a1", "a", ())
     old, new = (expansion.expand(branches.document(version)) for version in ("v1", "v2"))
-    restart_policy = objects.RestartPolicy(
-        "22:00-05:00", keep=1, hold=objects.HeldServers(True, (), for_replicas)
-    )
+    restart_policy = objects.RestartPolicy("22:00-05:00", keep=1, hold=objects.HeldServers(True, (), for_replicas))
     switch = planning.Switch(own, objects.RevisionPointer(5, "digest"), old, new)
     schedule = planning.schedule(
         restart_policy, objects.RestartConditions(restart_policy.period, 1), switch, is_cut_off=is_cut_off

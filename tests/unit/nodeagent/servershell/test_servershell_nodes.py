@@ -39,9 +39,7 @@ def with_node(made: cluster.Cluster, now: float = 1.0) -> core.Shell:
     return shell
 
 
-def test_a_heartbeat_does_not_scan_all_workers(
-    made: cluster.Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_heartbeat_does_not_scan_all_workers(made: cluster.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     shell = with_node(made)
     monkeypatch.delattr(acks, "roll_up")
     assert cluster.hear(shell, LINK, messages.Heartbeat(b"", made.content.numbers, 0)) == ()
@@ -82,9 +80,7 @@ def test_retry_is_sent_to_every_connected_worker(made: cluster.Cluster) -> None:
     shell = with_node(made)
     cluster.come(shell, 2, "process 8", made.hello(cluster.KINDS.LOCAL, "command"))
     outputs = cluster.hear(shell, 2, messages.Ask(1, "retry", "", True, b""))
-    sent = [
-        one.links for one in outputs if isinstance(one, events.Send) and isinstance(one.frame, messages.Ask)
-    ]
+    sent = [one.links for one in outputs if isinstance(one, events.Send) and isinstance(one.frame, messages.Ask)]
     assert sent == [(LINK,)]
     (ask,) = cluster.sent_frames(outputs, messages.Ask)
     assert isinstance(ask, messages.Ask)
@@ -94,15 +90,11 @@ def test_retry_is_sent_to_every_connected_worker(made: cluster.Cluster) -> None:
 
 
 def linked_follower(made: cluster.Cluster) -> follower.Follower:
-    identity = follower.NodeIdentity(
-        cluster.CLUSTER, names.ServerName("n1"), cluster.NODE, 1, made.trust.raw, "socket"
-    )
+    identity = follower.NodeIdentity(cluster.CLUSTER, names.ServerName("n1"), cluster.NODE, 1, made.trust.raw, "socket")
     one = follower.Follower(identity)
     one.begin(0.0)
     one.handle(events.Opened(1, LINK, names.ServerId("process 1")), 0.0)
-    one.handle(
-        events.FrameReceived(LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"")), 0.0
-    )
+    one.handle(events.FrameReceived(LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"")), 0.0)
     assert one.subscriber.link == LINK
     return one
 
@@ -115,9 +107,7 @@ def test_a_worker_accepts_only_retry_and_only_from_its_agent(made: cluster.Clust
         assert isinstance(answer, messages.Answer)
         assert answer.code == ("" if verb == "retry" else "not_allowed")
         assert (follower.Retry() in outputs) == (verb == "retry")
-        assert not one.handle(
-            events.FrameReceived(names.LinkId(2), messages.Ask(1, verb, "", True, b"")), 1.0
-        )
+        assert not one.handle(events.FrameReceived(names.LinkId(2), messages.Ask(1, verb, "", True, b"")), 1.0)
 
 
 def test_a_worker_passes_retry_to_its_roles(made: cluster.Cluster, tmp_path: pathlib.Path) -> None:

@@ -54,18 +54,12 @@ async def test_a_log_is_read_and_a_new_line_waited_for(tmp_path: pathlib.Path) -
             writer.write(b"three\n", 3000)
 
         tasks.start_soon(later)
-        code, page = await server.ask(
-            operations.LOG.name, role="web1", after=page["next"], follow=True, wait_s=9.0
-        )
+        code, page = await server.ask(operations.LOG.name, role="web1", after=page["next"], follow=True, wait_s=9.0)
     assert [one["text"] for one in page["lines"]] == ["three"]
-    code, page = await server.ask(
-        operations.LOG.name, role="web1", after=page["next"], follow=True, wait_s=0.3
-    )
+    code, page = await server.ask(operations.LOG.name, role="web1", after=page["next"], follow=True, wait_s=0.3)
     assert (code, page["lines"]) == ("", [])
     assert (await server.ask(operations.LOG.name, role="web1", previous=True))[0] == program_messages.NO_RUN
-    assert (await server.ask(operations.LOG.name, role="web1", after="nonsense"))[
-        0
-    ] == program_messages.BAD_CURSOR
+    assert (await server.ask(operations.LOG.name, role="web1", after="nonsense"))[0] == program_messages.BAD_CURSOR
 
 
 @pytest.mark.parametrize("role", ["../identity/key", "", ".", "web1.log", "dc1+web1@10.0.0.1", "x" * 500])

@@ -72,9 +72,7 @@ class Stand:
     def issued(
         self, wanted: certificate_renewal.VerifiedRequest, keys: authority.Authority
     ) -> certificate_renewal.RenewalResponse:
-        certificate = authority.issue_server_certificate(
-            keys, wanted.server_id, wanted.public_pem, self.clock.wall()
-        )
+        certificate = authority.issue_server_certificate(keys, wanted.server_id, wanted.public_pem, self.clock.wall())
         if wanted.digest != self.admission.key_digest:
             former = self.admission.key_digest
             self.admission = msgspec.structs.replace(
@@ -116,16 +114,12 @@ def stand(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Stand:
     return Stand(tmp_path)
 
 
-@pytest.mark.parametrize(
-    ("days", "renewed"), [(1, False), (170, False), (190, True), (400, True), (4000, True)]
-)
+@pytest.mark.parametrize(("days", "renewed"), [(1, False), (170, False), (190, True), (400, True), (4000, True)])
 async def test_it_is_renewed_from_half_its_life_on_and_once(stand: Stand, days: int, renewed: bool) -> None:
     stand.clock.ahead_s = days * DAY_S
     async with stand.running() as own:
         if renewed:
-            await mic_world.until(
-                lambda: own.identity != stand.made.identity("n1", cluster.WALL) and stand.requests
-            )
+            await mic_world.until(lambda: own.identity != stand.made.identity("n1", cluster.WALL) and stand.requests)
         await anyio.sleep(0.1)
         assert len(stand.requests) == renewed
     after = authority.Identity.load(stand.disk)
@@ -235,17 +229,13 @@ async def test_a_certificate_of_another_ca_is_requested_as_soon_as_trust_names_i
     stand.made.content = msgspec.structs.replace(stand.made.content, trust=stand.made.trust)
     async with stand.running() as own:
         await mic_world.until(lambda: own.identity.ca_pem == stand.keys.ca_pem)
-    assert signing.ca_short_id(authority.Identity.load(stand.disk).ca_pem) == signing.ca_short_id(
-        stand.keys.ca_pem
-    )
+    assert signing.ca_short_id(authority.Identity.load(stand.disk).ca_pem) == signing.ca_short_id(stand.keys.ca_pem)
     assert len(stand.requests) == 1
 
 
 async def test_a_coordinator_without_the_newest_ca_gets_one_request_only(stand: Stand) -> None:
     newer = stand.made.authority.with_new_ca(cluster.WALL)
-    body = msgspec.structs.replace(
-        stand.made.trust.content, seq=9, roots=(stand.made.authority.ca_pem, newer.ca_pem)
-    )
+    body = msgspec.structs.replace(stand.made.trust.content, seq=9, roots=(stand.made.authority.ca_pem, newer.ca_pem))
     stand.made.trust = mirror.SignedTrust(stand.made.sign(objects.Kind.TRUST, body), body)
     stand.made.content = msgspec.structs.replace(stand.made.content, trust=stand.made.trust)
     async with stand.running():
@@ -272,17 +262,13 @@ async def test_a_clock_that_is_minutes_off_the_coordinators_is_reported(
     machine = stand.made.shell()
     link = cluster.linked_upwards(machine, stand.made)
     for count in (1, 2):
-        fresh = objects.CoordinatorHeartbeat(
-            1, 1, count, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL
-        )
+        fresh = objects.CoordinatorHeartbeat(1, 1, count, names.Serial(1, 1), names.Serial(1, 2), cluster.WALL)
         beat = messages.Heartbeat(stand.made.sign(objects.Kind.FRESH, fresh), stand.made.content.numbers, 0)
         machine.handle(events.FrameReceived(link, beat), stand.clock.monotonic())
     stand.clock.ahead_s = ahead_s
     own = credentials.Credentials(authority.Identity.load(stand.disk), stand.clock)
     env = driver.DriverEnv(stand.clock, mic_world.Random(), own)
-    used = servershell_certificate_renewal.Renewer(
-        stand.layout, env, machine, cast("Any", Acting(machine)), stand.ask
-    )
+    used = servershell_certificate_renewal.Renewer(stand.layout, env, machine, cast("Any", Acting(machine)), stand.ask)
     detail = machine.status(stand.clock.monotonic()).detail
     assert detail == "" if not expected_text else f"{messages.CLOCK}: " in detail
     assert expected_text in detail

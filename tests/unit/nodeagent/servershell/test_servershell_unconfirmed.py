@@ -101,9 +101,7 @@ def test_an_overdue_undo_leaves_the_queue_of_a_later_change_at_any_size() -> Non
     later = objects.PendingChange(7, objects.RestartConditions(keep=1))
     changes = (restarts.with_servers(one, ["n1"], ["n1"]) for one in (*undo(6).restart_policy.pending, later))
     own = cluster.Cluster().own("n1").admissions[cluster.sid("n1")].content
-    policy = objects.RestartPolicy(
-        "", pending=tuple(changes), queued_ranges=id_ranges.encode([own.server_id], ())
-    )
+    policy = objects.RestartPolicy("", pending=tuple(changes), queued_ranges=id_ranges.encode([own.server_id], ()))
     newest = msgspec.structs.replace(undo(7), window=policy)
     timer.update(target(), 100.0)
     timer.update(newest, 170.0)

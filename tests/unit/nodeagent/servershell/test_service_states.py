@@ -28,9 +28,7 @@ def listed_with(ack):
     shell = application_server.Server(application_server.document(signs=None, declared=())).shell
     (worker,) = shell.nodes.values()
     worker.ack = ack and msgspec.structs.replace(worker.ack, roles=(ack,))
-    (service,) = own_services.with_current_states(
-        planned_services.list_for_server(shell.expanded, "n1"), [worker]
-    )
+    (service,) = own_services.with_current_states(planned_services.list_for_server(shell.expanded, "n1"), [worker])
     return service.state, service.port
 
 
@@ -154,9 +152,7 @@ def test_a_client_says_that_an_older_agent_must_be_upgraded(tmp_path):
     def reject(listener):
         with listener.accept()[0] as connection:
             connection.recv(1024)
-            connection.sendall(
-                b'{"error":"the request must be one line of JSON, such as ...","code":"usage"}\n'
-            )
+            connection.sendall(b'{"error":"the request must be one line of JSON, such as ...","code":"usage"}\n')
 
     with (
         socket.create_server(path, family=socket.AF_UNIX) as listener,

@@ -74,9 +74,7 @@ def test_a_draining_process_is_not_killed_and_keeps_what_it_depends_on_until_it_
         assert (workers.check_responsive(now), signalled(workers, now)) == ([], [])
     proxy.on_disconnected()
     assert workers.check_responsive(now) == []
-    assert [output.name for output in workers.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [
-        proxy.name
-    ]
+    assert [output.name for output in workers.check_responsive(now + limits.NODE_STOP_TIMEOUT_S)] == [proxy.name]
 
 
 def test_other_processes_start_and_get_changes_while_a_removed_role_drains():

@@ -32,10 +32,7 @@ def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, 
 def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     doubtful = State("1", failure=Failure("2", "cannot reach", Reachability.COORDINATOR))
     assert upgrade.clear_outdated_failure(doubtful, "2", Reachability.PARENT, 1e6) == doubtful
-    assert (
-        upgrade.clear_outdated_failure(doubtful, "2", Reachability.COORDINATOR, upgrade.LINE_S).failure
-        is None
-    )
+    assert upgrade.clear_outdated_failure(doubtful, "2", Reachability.COORDINATOR, upgrade.LINE_S).failure is None
     confirmed = upgrade.clear_outdated_failure(doubtful, "2", Reachability.COORDINATOR, 5.0)
     assert confirmed.failure == Failure("2", "cannot reach")
     assert upgrade.clear_outdated_failure(confirmed, "2", Reachability.COORDINATOR, 1e6) == confirmed

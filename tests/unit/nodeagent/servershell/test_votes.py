@@ -31,9 +31,7 @@ def server(root: pathlib.Path, server_id: str = "id2", run: int = 1) -> votes.Vo
     """The agent of n2."""
     layout = settings.ServerDirectoryLayout(root)
     layout.nodes.mkdir(exist_ok=True)
-    return votes.Votes(
-        layout, server_id, run, lambda: [active_roles.WorkerSummary("node", ("r2",), stopped=True)]
-    )
+    return votes.Votes(layout, server_id, run, lambda: [active_roles.WorkerSummary("node", ("r2",), stopped=True)])
 
 
 def report(record: records.Record = RECORD, **vote) -> records.Report:
@@ -74,9 +72,7 @@ async def test_only_the_contacts_of_a_known_group_are_accepted(tmp_path: pathlib
     assert own.on_server_reports("id1", [newer])
 
 
-@pytest.mark.parametrize(
-    ("voters", "expected"), [(SETTINGS.voters, "standby"), ((records.COORDINATOR,), "active")]
-)
+@pytest.mark.parametrize(("voters", "expected"), [(SETTINGS.voters, "standby"), ((records.COORDINATOR,), "active")])
 async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
     tmp_path: pathlib.Path, voters, expected: str
 ) -> None:
@@ -84,9 +80,7 @@ async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
     own.on_coordinator_reports("n2", [report(replace(RECORD, settings=replace(SETTINGS, voters=voters)))])
     await own.advance()
     await own.apply_legacy_decisions(
-        activity.Decisions(
-            "id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),)
-        )
+        activity.Decisions("id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),))
     )
     await server(tmp_path).advance()
     assert mode(tmp_path) == expected
@@ -101,9 +95,7 @@ async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2
         own = server(tmp_path, run=run)
         await own.advance()
     await own.apply_legacy_decisions(
-        activity.Decisions(
-            "id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),)
-        )
+        activity.Decisions("id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),))
     )
     await own.advance()
     assert (mode(tmp_path) == "active") is is_obeyed
@@ -114,9 +106,7 @@ async def test_a_promotion_needs_a_confirmation_and_an_unreachable_holder(tmp_pa
     own.on_coordinator_reports("n2", [report()])
     assert promotion.respond(own, promotion.Request("r9"), now).refusal
     assert promotion.respond(own, promotion.Request("r2"), now).warning
-    own.on_server_reports(
-        "id1", [replace(report(), instances=(activity.InstanceReport("r1", activity.ACTIVE),))]
-    )
+    own.on_server_reports("id1", [replace(report(), instances=(activity.InstanceReport("r1", activity.ACTIVE),))])
     assert promotion.respond(own, promotion.Request("r2", 1), now).refusal
     assert not own.intents
     promotion.respond(own, promotion.Request("r2", 1), now + 60.0)

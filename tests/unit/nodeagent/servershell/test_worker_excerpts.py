@@ -18,9 +18,7 @@ class Pair:
     def __init__(self, *, reads_document=False):
         self.made, self.revision = cluster.Cluster(), 1
         self.shell = self.made.shell()
-        identity = follower.NodeIdentity(
-            cluster.CLUSTER, "n1", cluster.NODE, 1, self.made.trust.raw, "socket"
-        )
+        identity = follower.NodeIdentity(cluster.CLUSTER, "n1", cluster.NODE, 1, self.made.trust.raw, "socket")
         self.worker = follower.Follower(identity, reads_document=lambda _type: reads_document)
         self.shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
         self.shell.handle(events.ChildConnected(LINK, names.ServerId("process 100")), 1.0)
@@ -31,9 +29,7 @@ class Pair:
     def change(self, role, **params):
         """Activate a revision that differs from the first in one role, and return its document."""
         document = cluster.document()
-        changed = msgspec.structs.replace(
-            document.roles[role], params={**document.roles[role].params, **params}
-        )
+        changed = msgspec.structs.replace(document.roles[role], params={**document.roles[role].params, **params})
         body = model.canonical(msgspec.structs.replace(document, roles={**document.roles, role: changed}))
         self.revision, self.received = self.revision + 1, []
         self.shell.verifier.bodies.add(model.digest(body), body)

@@ -70,10 +70,7 @@ def test_a_change_that_restarts_nothing_reaches_the_outdated_process():
 
 def test_the_program_keeps_running_until_its_artifact_has_arrived():
     workers = adopted(worker(command=["1"]), ack())
-    assert (
-        change(workers, worker(command=["1"], artifacts={"app": f"shop/2@sha256:{DIGEST}"}), restarts=True)
-        == ()
-    )
+    assert change(workers, worker(command=["1"], artifacts={"app": f"shop/2@sha256:{DIGEST}"}), restarts=True) == ()
     workers.stock = {"artifacts": frozenset({DIGEST})}
     assert signals(workers.converge(3.0).outputs) == [machine.SIGUSR1]
 
@@ -119,9 +116,7 @@ def test_a_crash_of_the_program_replaces_its_process():
     assert signals(adopted(worker(), ack(crashed)).converge(2.0).outputs) == [machine.SIGTERM]
 
 
-@pytest.mark.parametrize(
-    ("kind", "version"), [("process", program.VERSION), ("job", "0.0.1"), ("mic", "0.0.1")]
-)
+@pytest.mark.parametrize(("kind", "version"), [("process", program.VERSION), ("job", "0.0.1"), ("mic", "0.0.1")])
 def test_a_current_process_a_job_and_a_coordinator_receive_their_change_as_usual(kind, version):
     workers = adopted(worker(kind, command=["1"]), ack(version=version))
     workers.plan([worker(kind, command=["2"])])

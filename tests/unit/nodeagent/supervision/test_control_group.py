@@ -24,9 +24,7 @@ def group(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pa
     return made
 
 
-def test_members_are_those_of_the_role_or_of_the_whole_node(
-    group: pathlib.Path, tmp_path: pathlib.Path
-) -> None:
+def test_members_are_those_of_the_role_or_of_the_whole_node(group: pathlib.Path, tmp_path: pathlib.Path) -> None:
     other = control_group.ensure(tmp_path / "node", "db")
     assert other is not None
     (group / "cgroup.procs").write_text("11\n12\n", encoding="ascii")
@@ -51,9 +49,7 @@ def test_limits_are_written_for_the_whole_tree_and_unenforceable_ones_are_report
     assert control_group.set_limits(group, None, 50) == "cpu: no such file or directory"
 
 
-def test_under_systemd_only_a_delegated_group_is_used(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_under_systemd_only_a_delegated_group_is_used(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "system.slice" / "tiercast.service" / "main").mkdir(parents=True)
     (tmp_path / "cgroup").write_text("0::/system.slice/tiercast.service/main\n", encoding="utf-8")
     (tmp_path / "mountinfo").write_text(f"30 23 0:26 / {tmp_path} rw - cgroup2 none rw\n", encoding="utf-8")

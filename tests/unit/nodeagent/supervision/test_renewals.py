@@ -1,4 +1,6 @@
-"""An idle standby group leaves the disk alone, and stays safe after power cuts, on failed disks and with other releases."""
+"""An idle standby group leaves the disk alone, and stays safe after power cuts, on failed disks and with other
+releases.
+"""
 
 import os
 import shutil
@@ -102,9 +104,7 @@ def test_no_lease_and_no_state_is_valid_after_a_power_cut(server, monkeypatch, i
     monkeypatch.setattr(procfs, "boot_id", lambda: "the next boot")
     instance = mode_tracker.ModeTracker(mode_tracker.STOPPED, procfs.boot_id())
     instance.set_grant(renewals.Channel(server.layout.root, server.node).read_grant("db"))
-    assert [instance.desired_mode(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [
-        mode_tracker.STOPPED
-    ] * 2
+    assert [instance.desired_mode(now_s, 5.0, has_rivals=False) for now_s in (1.0, 60.0)] == [mode_tracker.STOPPED] * 2
     assert server.synced_s() == []
 
 
@@ -125,9 +125,7 @@ def test_a_role_host_of_an_earlier_release_gets_its_renewals_on_disk(server):
 
 def test_an_agent_of_an_earlier_release_overrides_the_renewal_and_reads_the_state(server):
     server.hold_lease()
-    active_state.write_grant(
-        server.node, "db", replace(active_state.read_grant(server.node, "db"), until_s=90.0)
-    )
+    active_state.write_grant(server.node, "db", replace(active_state.read_grant(server.node, "db"), until_s=90.0))
     assert server.leases() == (90.0, 90.0)
     server.report(Mode.STANDBY, 1.0)
     server.report(Mode.STANDBY, 2.0)
@@ -135,9 +133,7 @@ def test_an_agent_of_an_earlier_release_overrides_the_renewal_and_reads_the_stat
     assert msgspec.json.decode((server.node / "active" / "db.state").read_bytes())["synced_s"] == 2.0
 
 
-@pytest.mark.parametrize(
-    "fault", [{4: 0}, {6: 0, 7: 0, 5: 100}, {8: os.ST_RDONLY}], ids=["full", "inodes", "ro"]
-)
+@pytest.mark.parametrize("fault", [{4: 0}, {6: 0, 7: 0, 5: 100}, {8: os.ST_RDONLY}], ids=["full", "inodes", "ro"])
 def test_a_disk_that_may_reject_a_write_is_put_to_the_test(server, monkeypatch, fault):
     server.hold_lease()
     server.report(Mode.STANDBY, 1.0)

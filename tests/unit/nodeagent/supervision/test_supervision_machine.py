@@ -78,9 +78,7 @@ def test_a_process_that_does_not_stop_is_killed_with_its_group_until_it_has_gone
     assert one.deadline == 1.0 + limits.STOP_TIMEOUT_S
     assert one.handle(machine.Tick(), one.deadline - 0.001) == ()
     for _ in range(3):
-        assert one.handle(machine.Tick(), one.deadline) == (
-            machine.Signal(PROCESS, machine.SIGKILL, group=True),
-        )
+        assert one.handle(machine.Tick(), one.deadline) == (machine.Signal(PROCESS, machine.SIGKILL, group=True),)
     outputs = one.handle(exited(-9), 20.0)
     assert outputs[1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
     assert one.state is machine.State.STOPPED
@@ -96,9 +94,7 @@ def test_the_group_never_outlives_its_leader() -> None:
 def test_a_stop_decided_while_it_starts_is_done_once_it_has_started() -> None:
     one = in_state(machine.State.STARTING)
     assert one.handle(STOP, 0.0) == ()
-    assert one.handle(machine.Started(PROCESS), 0.0)[-1] == machine.Signal(
-        PROCESS, machine.SIGTERM, group=False
-    )
+    assert one.handle(machine.Started(PROCESS), 0.0)[-1] == machine.Signal(PROCESS, machine.SIGTERM, group=False)
 
 
 def test_a_run_decided_while_it_stops_starts_it_again_once_it_has_ended() -> None:
@@ -145,9 +141,7 @@ def test_a_steady_run_ends_the_episode() -> None:
     one.handle(machine.Started(PROCESS), 4.0)
     outputs = one.handle(exited(), 4.0 + limits.CRASH_WINDOW_S)
     assert outputs[1:] == (
-        machine.ReportDown(
-            wanted=False, detail="exited with status 1", retry_in_s=limits.RESTART_BACKOFF_MIN_S
-        ),
+        machine.ReportDown(wanted=False, detail="exited with status 1", retry_in_s=limits.RESTART_BACKOFF_MIN_S),
     )
 
 

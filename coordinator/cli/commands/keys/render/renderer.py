@@ -150,9 +150,7 @@ class Renderer:
         if not self._options.check:
             return
         arguments = [argument.replace(FILE, str(new_file)) for argument in self._options.check]
-        with (
-            tempfile.TemporaryFile() as output
-        ):  # unlike a pipe, a file does not wait for background processes
+        with tempfile.TemporaryFile() as output:  # unlike a pipe, a file does not wait for background processes
             if failure := self._run(arguments, output):
                 output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
                 text = output.read().decode(errors="replace").rstrip()
@@ -205,6 +203,4 @@ class Renderer:
         try:
             yield
         except OSError as error:
-            raise errors.UsageError(
-                f"cannot write {self._options.file}: {redaction.reason(error)}"
-            ) from error
+            raise errors.UsageError(f"cannot write {self._options.file}: {redaction.reason(error)}") from error

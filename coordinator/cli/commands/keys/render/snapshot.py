@@ -75,9 +75,7 @@ class Snapshot:
         """
         if revision <= self.revision:
             return
-        self.values = {
-            selection: values for selection, values in self.values.items() if watch.covers(selection)
-        }
+        self.values = {selection: values for selection, values in self.values.items() if watch.covers(selection)}
         for event in events:
             key = event.item.name
             for selection, values in self.values.items():

@@ -106,9 +106,7 @@ class Source(abc.ABC):
     def update_watches(self) -> None:
         """Watch what the last rendering has read, even if it has failed, and forget everything else."""
         self._snapshot.values = {
-            selection: values
-            for selection, values in self._snapshot.values.items()
-            if selection in self._selections
+            selection: values for selection, values in self._snapshot.values.items() if selection in self._selections
         }
         self._services = {site: self._services[site] for site in self._sites}
         targets: set[Target] = {*self._plan_watches(), *self._sites}
@@ -178,7 +176,9 @@ class Source(abc.ABC):
 
 
 class Coordinator(Source):
-    """Reads keys at the snapshot's revision, and applies the events of a watch, so a change needs no further request."""
+    """Reads keys at the snapshot's revision, and applies the events of a watch, so a change needs no
+    further request.
+    """
 
     def __init__(self, console: session.Session) -> None:
         super().__init__(console)
@@ -189,9 +189,7 @@ class Coordinator(Source):
     def _fetch_keys(self, selection: snapshot.Selection) -> snapshot.Values:
         query = {"key": selection.name, "prefix": selection.prefix}
         try:
-            pages = [
-                page for page, _ in key_requests.pages(self._client, query, None, self._snapshot.revision)
-            ]
+            pages = [page for page, _ in key_requests.pages(self._client, query, None, self._snapshot.revision)]
         except errors.TiercastError as error:
             if api_client.code_of(error) != errors.ConflictError.code:
                 raise
@@ -229,9 +227,7 @@ class Coordinator(Source):
         return follow
 
     def _follow_services(self, site: str, on_outage: OnOutage) -> Iterator[Update]:
-        return service_requests.watch(
-            self._console.client(), site=site, sleep=time.sleep, on_outage=on_outage
-        )
+        return service_requests.watch(self._console.client(), site=site, sleep=time.sleep, on_outage=on_outage)
 
     def _accept_keys(self, watch: snapshot.Selection, changes: kv.Watched | kv.LocalChanges) -> None:
         if changes.reset:
@@ -276,9 +272,7 @@ class Local(Source):
             return {key: value for key, value in self._whole_copy.items() if selection.contains(key)}
         if self._snapshot.values and keys.revision != self._snapshot.revision:
             # A server keeps no history. One read of all keys is consistent, however quickly they change.
-            self._whole_copy = snapshot.values_of(
-                local_socket.read_published_keys(self._socket, "", prefix=True).items
-            )
+            self._whole_copy = snapshot.values_of(local_socket.read_published_keys(self._socket, "", prefix=True).items)
             self._snapshot = snapshot.Snapshot()
             raise SnapshotExpiredError
         self._snapshot.revision = keys.revision
@@ -298,9 +292,7 @@ class Local(Source):
         return {snapshot.enclose(watched)} if watched else set()
 
     def _prepare_key_watch(self, watch: snapshot.Selection) -> Callable[[OnOutage], Iterator[Update]]:
-        return lambda on_outage: local_socket.watch(
-            self._socket, watch.name, prefix=watch.prefix, on_outage=on_outage
-        )
+        return lambda on_outage: local_socket.watch(self._socket, watch.name, prefix=watch.prefix, on_outage=on_outage)
 
     def _follow_services(self, site: str, on_outage: OnOutage) -> Iterator[Update]:  # noqa: ARG002 a server has one site
         return local_socket.watch_services(self._socket, on_outage=on_outage)

@@ -99,9 +99,7 @@ def _bind(function: Callable[..., object], reader: Reader, usage: str) -> sandbo
         try:
             return function(reader, *args, **kwargs)
         except TypeError:
-            raise template_values.HintedError(
-                "a function has the wrong arguments", f"write {usage}"
-            ) from None
+            raise template_values.HintedError("a function has the wrong arguments", f"write {usage}") from None
 
     return sandbox.Function(call)
 
@@ -153,7 +151,5 @@ def _keys(reader: Reader, prefix: object) -> dict[str, str]:
 
 
 def _services(reader: Reader, template: object = "", *, site: object = "") -> list[dict[str, Any]]:
-    instances: Iterable[services.Service] = (
-        reader.read_services(_as_text(site)).like(_as_text(template)).ready
-    )
+    instances: Iterable[services.Service] = reader.read_services(_as_text(site)).like(_as_text(template)).ready
     return [msgspec.structs.asdict(instance) for instance in instances]

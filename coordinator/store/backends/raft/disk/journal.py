@@ -104,9 +104,7 @@ def read_identity(directory: files.Files) -> Identity | None:
 class Journal:
     """Writes the journal. Its methods block, and only one thread may use it at a time."""
 
-    def __init__(
-        self, directory: files.Files, random: effects.Random, header: Header, last: log.Position
-    ) -> None:
+    def __init__(self, directory: files.Files, random: effects.Random, header: Header, last: log.Position) -> None:
         self._files = directory
         self._random = random
         self._header = header
@@ -129,8 +127,8 @@ class Journal:
         return file.offset + size_bytes + MARGIN_BYTES <= file.reserved_bytes
 
     def has_space_with_margin(self, size_bytes: int) -> bool:
-        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `has_space`, this
-        method counts the safety margin for terms and votes as available.
+        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `has_space`,
+        this method counts the safety margin for terms and votes as available.
         """
         return self._appender.offset + size_bytes <= self._appender.reserved_bytes
 
@@ -166,9 +164,7 @@ class Journal:
             raise
         return None
 
-    def append(
-        self, term: int, vote: str | None, cut: log.Position | None, entries: Sequence[log.Entry]
-    ) -> None:
+    def append(self, term: int, vote: str | None, cut: log.Position | None, entries: Sequence[log.Entry]) -> None:
         """Write Raft state to the journal. The records are durable only after `sync`, and are written in this
         order:
 
@@ -227,9 +223,7 @@ class Journal:
         The snapshot covers the log up to the position `prev`. If the log keeps any newer entries, `last` is the
         position of the newest entry. Otherwise `last` equals `prev`.
         """
-        self._appender.write(
-            [self._encode(records.SNAPSHOT_INSTALLED, prev.index, prev.term, _ENCODER.encode(last))]
-        )
+        self._appender.write([self._encode(records.SNAPSHOT_INSTALLED, prev.index, prev.term, _ENCODER.encode(last))])
         self._last = last
         self.sync()
 
@@ -284,9 +278,7 @@ class Journal:
             if appender.reserved_bytes:
                 appender.truncate(0)
             appender.reserve(RESERVE_BYTES + MARGIN_BYTES)
-            appender.write(
-                [records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)]
-            )
+            appender.write([records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)])
             appender.sync()
         except OSError:
             appender.close()
@@ -380,29 +372,21 @@ class _Reader:
             self.records += 1
         damage = records.find_damage(data, offset, salt)
         if damage and (damage.acknowledged or not newest):
-            raise _damage_error(
-                name, offset, "records that were already acknowledged have an invalid checksum"
-            )
+            raise _damage_error(name, offset, "records that were already acknowledged have an invalid checksum")
         self.end, self.torn = offset, damage is not None
 
     def recovered(self) -> JournalContent:
         assert self.header is not None, "the journal must have at least one file"
-        return JournalContent(
-            self.header.identity, self.term, self.vote, self.raft_log, self.records, self.committed
-        )
+        return JournalContent(self.header.identity, self.term, self.vote, self.raft_log, self.records, self.committed)
 
     def _take_header(self, name: str, payload: bytes) -> None:
         format_number.check_supported(name, format_number.read_version(payload), FORMAT)
         try:
             header = _DECODER.decode(payload)
         except msgspec.MsgspecError as error:
-            raise _damage_error(
-                name, 0, f"the file header cannot be decoded: {redaction.reason(error)}"
-            ) from error
+            raise _damage_error(name, 0, f"the file header cannot be decoded: {redaction.reason(error)}") from error
         if header.format != FORMAT:
-            raise _damage_error(
-                name, 0, f"the file has the unknown format {header.format} (expected {FORMAT})"
-            )
+            raise _damage_error(name, 0, f"the file has the unknown format {header.format} (expected {FORMAT})")
         before = self.header
         if before is None:
             self.raft_log = log.Log(header.prev)

@@ -83,9 +83,9 @@ def open_member(directory: files.Files, cluster: names.ClusterId, random: effect
             hint="use the directory that belongs to this cluster",
         )
     loaded = load_snapshot(directory)
-    if recovered.raft_log.prev.index > (
-        loaded.header.end.index if loaded else 0
-    ) and transfer.rename_received_snapshot(directory, recovered.raft_log.prev):
+    if recovered.raft_log.prev.index > (loaded.header.end.index if loaded else 0) and transfer.rename_received_snapshot(
+        directory, recovered.raft_log.prev
+    ):
         loaded = load_snapshot(directory)
     transfer.remove_partial(directory)
     end = loaded.header.end if loaded else log.NOTHING

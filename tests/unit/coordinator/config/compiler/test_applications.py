@@ -59,9 +59,7 @@ def test_a_more_specific_variable_wins_and_numbers_keep_their_spelling():
     document = source_documents.check_text(text).document
     assert command(document, "b001-signs")[:2] == ["1.50", "1.10"]
     assert command(document, "b002-signs")[1] == "sale"
-    assert (
-        command(documents.compiled("sites: {b001: {variables: {banner: site}}}"), "b001-signs")[1] == "site"
-    )
+    assert command(documents.compiled("sites: {b001: {variables: {banner: site}}}"), "b001-signs")[1] == "site"
 
 
 def test_the_rollout_is_merged_over_that_of_the_document_without_any_window():
@@ -92,9 +90,7 @@ def test_the_variables_of_a_site_follow_its_rename():
 
 def test_the_memo_notices_every_change_of_an_application():
     memo = document_reading.Memo()
-    moved = {
-        "applications": {"signs": {"templates": {"signs": None}}, "shop": {"variables": {"banner": "x"}}}
-    }
+    moved = {"applications": {"signs": {"templates": {"signs": None}}, "shop": {"variables": {"banner": "x"}}}}
     for changes in (
         (),
         (signs(variables={"banner": "new"}),),

@@ -53,9 +53,7 @@ def test_a_companion_follows_a_role_however_it_is_placed(change, name):
 
 
 def test_a_companion_has_the_variables_of_its_role_and_refers_to_that_role_by_its_template():
-    worker = templates(
-        "w: {like: signs, runs_with: signs, params: {command: ['{var:q}', '{address:signs}']}}"
-    )
+    worker = templates("w: {like: signs, runs_with: signs, params: {command: ['{var:q}', '{address:signs}']}}")
     second = "site_templates: {branch: {roles: {x: {like: signs, variables: {q: two}}}, structure: {b: [x]}}}"
     placed = roles(worker, second, section("variables: {q: one}"))
     assert placed["b1-signs--w"].params["command"] == ["one", "{address:b1-signs}"]
@@ -63,9 +61,7 @@ def test_a_companion_has_the_variables_of_its_role_and_refers_to_that_role_by_it
 
 
 def test_a_companion_never_takes_over_a_short_name_of_another_application():
-    reference = {
-        "applications": {"signs2": {"templates": {"other": {"params": {"command": ["{address:db}"]}}}}}
-    }
+    reference = {"applications": {"signs2": {"templates": {"other": {"params": {"command": ["{address:db}"]}}}}}}
     database = "site_templates: {branch: {roles: {db: {like: base}}, structure: {b: [db]}}}"
     base = "templates: {base: {type: process, params: {command: [db]}}}"
     placed = roles(reference, database, base, templates(f"db: {{runs_with: signs, {PROGRAM}}}"))
@@ -101,17 +97,16 @@ def test_the_copies_of_a_role_share_one_companion():
 
 
 def test_a_team_cannot_start_a_companion_of_a_disabled_role():
-    placed = roles(
-        MIGRATE, templates("migrate: {enabled: true}"), "sites: {b2: {roles: {signs: {enabled: false}}}}"
-    )
+    placed = roles(MIGRATE, templates("migrate: {enabled: true}"), "sites: {b2: {roles: {signs: {enabled: false}}}}")
     assert (placed["b1-signs--migrate"].enabled, placed["b2-signs--migrate"].enabled) == (True, False)
 
 
 def test_a_job_follows_the_standby_group_that_it_runs_with():
-    pair = "site_templates: {branch: {roles: {signs: {group: g, order: 1}, x: {like: signs, group: g, order: 2}}, structure: {b: [x]}}}"
-    job = templates(
-        "report: {type: job, runs_with: signs, params: {user: signs, command: [x], follows: signs}}"
+    pair = (
+        "site_templates: {branch: {roles: {signs: {group: g, order: 1}, x: {like: signs, group: g, order: 2}}, "
+        "structure: {b: [x]}}}"
     )
+    job = templates("report: {type: job, runs_with: signs, params: {user: signs, command: [x], follows: signs}}")
     placed = roles(pair, STANDBY, job)
     assert (placed["b1-signs--report"].followed, placed["b1-x--report"].followed) == ("b1-signs", "b1-x")
 
@@ -127,13 +122,18 @@ def test_a_job_follows_the_standby_group_that_it_runs_with():
         (("roles: {b1-signs--migrate: {type: process}}",), "S03"),
         (("grants: null", STANDBY, params("standby_on: b")), "S05"),
         ((STANDBY, templates("{signs: {group: g}, migrate: {like: signs}}")), "S05"),
-        ((templates("migrate: {params: {stateful: true}}"), "roles: {x: {like: signs, run_on: {site_labels: {a: b}}}}", "sites: {b1: {labels: {a: b}}}"), "S05"),
+        (
+            (
+                templates("migrate: {params: {stateful: true}}"),
+                "roles: {x: {like: signs, run_on: {site_labels: {a: b}}}}",
+                "sites: {b1: {labels: {a: b}}}",
+            ),
+            "S05",
+        ),
     ],
-)  # fmt: skip
+)
 def test_an_impossible_placement_is_reported_at_runs_with(changes, rule):
-    assert (rule, (*TEMPLATES, "migrate", "runs_with")) in {
-        (one.rule, one.path) for one in errors(MIGRATE, *changes)
-    }
+    assert (rule, (*TEMPLATES, "migrate", "runs_with")) in {(one.rule, one.path) for one in errors(MIGRATE, *changes)}
 
 
 def test_runs_with_needs_an_application_and_excludes_a_role():

@@ -46,7 +46,7 @@ templates:
   base: {type: process, separate: true, params: {user: shop, nice: 5, environment: {A: a}, files: {f: {template: "{{ 1 + 1 }}", mode: "0644"}}}}
   middle: {like: base, params: {environment: {B: "{var:tax}"}, files: {g: {text: g}}}}
   shop: {type: null, like: middle, params: {files: {g: {template: "{{ 2 + 1 }}"}}}}
-"""
+"""  # noqa: E501 verbatim text
 
 
 def test_a_template_inherits_through_a_chain_and_only_used_templates_reach_the_servers():
@@ -67,12 +67,15 @@ def test_null_removes_an_inherited_parameter():
     ("change", "path"),
     [
         ("templates: {base: {params: {nice: 99}}}", ("templates", "base", "params", "nice")),
-        ("templates: {base: {params: {environment: {A: '{var:no}'}}}}", ("templates", "base", "params", "environment", "A")),
+        (
+            "templates: {base: {params: {environment: {A: '{var:no}'}}}}",
+            ("templates", "base", "params", "environment", "A"),
+        ),
         ("templates: {middle: {like: bsae}}", ("templates", "middle", "like")),
         ("templates: {base: {like: base}}", ("templates", "base", "like")),
         ("templates: {base: {type: null}}", ("templates", "base")),
     ],
-)  # fmt: skip
+)
 def test_an_error_points_to_the_template_that_has_it(change, path):
     assert only_finding(EXTENDED, change).path == path
 

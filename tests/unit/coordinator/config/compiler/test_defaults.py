@@ -110,22 +110,20 @@ def test_removing_the_server_of_a_running_relay_is_an_error_until_the_relay_is_p
 def test_a_relay_on_a_server_that_never_joined_is_replaced():
     renamed = north(n1=None, n2={"address": "10.2.0.21", "roles": ["shop"]})
     document = compiled(renamed, on=compiled(), absent=["n1"])
-    assert [role.server for role in expansion.expand(document).by_type["ic"] if role.site == "north"] == [
-        "n2"
-    ]
+    assert [role.server for role in expansion.expand(document).by_type["ic"] if role.site == "north"] == ["n2"]
 
 
 def test_renamed_sites_keep_their_core_roles():
     before = compiled()
-    renamed = "sites: {north: null, hq: {servers: {c1: 10.1.0.11}}, up: {servers: {n1: {address: 10.2.0.21, roles: [shop]}}}}"
+    renamed = (
+        "sites: {north: null, hq: {servers: {c1: 10.1.0.11}}, up: {servers: {n1: {address: 10.2.0.21, roles: [shop]}}}}"
+    )
     document = compiled(renamed, on=before)
     assert (places(document), document.sites["hq"].type) == (places(before), "master")
 
 
 def test_another_master_site_does_not_take_the_coordinator_by_default():
-    findings = traced(
-        "sites: {north: {type: master_communication, names: {server: '{server}'}}}"
-    ).reading.findings
+    findings = traced("sites: {north: {type: master_communication, names: {server: '{server}'}}}").reading.findings
     assert "S09" in {finding.rule for finding in findings}
     document = compiled(north(n1={"roles": ["shop", "coordinator", "web"]}))
     assert places(document) == dict.fromkeys(["mic1", "ws1", "dc2", "north-relay", "shop"], "n1")
@@ -133,13 +131,10 @@ def test_another_master_site_does_not_take_the_coordinator_by_default():
 
 def test_new_core_roles_come_after_the_running_ones():
     servers = {
-        name: {"address": f"10.1.0.{n}", "roles": ["coordinator"]}
-        for n, name in enumerate(["c1", "a", "b"], 11)
+        name: {"address": f"10.1.0.{n}", "roles": ["coordinator"]} for n, name in enumerate(["c1", "a", "b"], 11)
     }
     document = compiled({"sites": {"central": {"servers": servers}}})
-    coordinators = {
-        role.server: (role.name, role.order) for role in expansion.expand(document).by_type["mic"]
-    }
+    coordinators = {role.server: (role.name, role.order) for role in expansion.expand(document).by_type["mic"]}
     assert coordinators == {"c1": ("mic1", 1), "a": ("mic2", 2), "b": ("mic3", 3)}
 
 
@@ -226,7 +221,9 @@ def test_a_mistake_in_a_server_is_reported_where_it_is_written(change, rule, pat
 
 
 def test_the_new_type_names_mean_the_core_types():
-    named = "{roles: {mic1: {type: coordinator}, ws1: {type: web}}, site_templates: {branch: {roles: {ic: {type: relay}}}}}"
+    named = (
+        "{roles: {mic1: {type: coordinator}, ws1: {type: web}}, site_templates: {branch: {roles: {ic: {type: relay}}}}}"
+    )
     assert source_documents.compiled(named) == source_documents.compiled()
 
 
@@ -243,8 +240,7 @@ def test_a_plug_in_keeps_a_type_name():
 
 def test_explain_tells_defaults_from_written_values():
     values = {
-        value.name: (value.value, value.line)
-        for value in explanation.explain_role(traced(), "north-relay").values
+        value.name: (value.value, value.line) for value in explanation.explain_role(traced(), "north-relay").values
     }
     assert values == {
         "site": ("north", 3), "server": ("n1", 0), "address": ("10.2.0.21", 5), "type": ("ic", 0), "order": (1, 0)
@@ -263,9 +259,7 @@ def test_compile_asks_the_system_for_defaults_and_says_so_if_it_cannot(tmp_path)
     assert cli.run("compile", "-", stdin=source_documents.TEXT.encode()).stderr == ""
 
 
-LAYOUTS = st.dictionaries(
-    st.sampled_from(["a", "c1", "m", "z"]), st.sampled_from(["central", "north", "south"])
-)
+LAYOUTS = st.dictionaries(st.sampled_from(["a", "c1", "m", "z"]), st.sampled_from(["central", "north", "south"]))
 
 
 @settings(max_examples=40, deadline=None)
@@ -287,8 +281,6 @@ def test_no_sequence_of_documents_moves_a_core_role(layouts):
             assert {finding.rule for finding in result.findings} <= {"S05", "S09", "S10"}
 
 
-@pytest.mark.parametrize(
-    "section", ["notify: {ops: {url: 'https://hooks.example'}}", "exec: {user: support}"]
-)
+@pytest.mark.parametrize("section", ["notify: {ops: {url: 'https://hooks.example'}}", "exec: {user: support}"])
 def test_a_removed_section_does_not_stay_with_a_master_site_that_the_document_omits(section):
     assert compiled(on=compiled(section)) == compiled() != compiled(section)

@@ -34,9 +34,7 @@ def test_an_invalid_setting_is_reported_where_it_is_written(value):
 
 def test_a_user_alone_compiles_as_in_0_4_0_and_allows_nothing_more():
     document = source_documents.compiled(TOP)
-    assert [key for key in document.sites["b001"].labels if key.startswith(exec_policy.LABEL)] == [
-        exec_policy.LABEL
-    ]
+    assert [key for key in document.sites["b001"].labels if key.startswith(exec_policy.LABEL)] == [exec_policy.LABEL]
     assert exec_policy.site_permissions(document, "b001") == exec_policy.SiteExecPermissions("top")
 
 

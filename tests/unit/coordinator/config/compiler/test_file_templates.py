@@ -32,16 +32,17 @@ def file(template, **attributes):
         ),
         ("{% macro m(x) %}<{{ x }}>{% endmacro %}{{ m(server.name) ~ missing | default('!') }}", "<b002-a>!"),
         (
-            "{% set ns = namespace(n=0) %}{% for i in range(4) %}{% set ns.n = ns.n + i %}{% endfor %}{{ '%03d' % ns.n }}",
+            (
+                "{% set ns = namespace(n=0) %}{% for i in range(4) %}{% set ns.n = ns.n + i %}{% endfor "
+                "%}{{ '%03d' % ns.n }}"
+            ),
             "006",
         ),
     ],
 )
 def test_a_template_is_rendered_for_each_role(template, text):
     variables = {name: value for name, value in VARIABLES["variables"].items() if name in template}
-    assert roles(file(template), {"variables": variables})["b002-shop1"].running_params["files"] == {
-        "a.conf": text
-    }
+    assert roles(file(template), {"variables": variables})["b002-shop1"].running_params["files"] == {"a.conf": text}
 
 
 def test_a_template_keeps_the_attributes_of_its_file():

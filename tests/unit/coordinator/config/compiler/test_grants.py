@@ -141,15 +141,29 @@ OVERRIDE = branch_roles("signs: {params: {user: signs}}")
         ((params("user: root"), branch_roles("signs: {count: 0}")), ""),
         ((branch_roles("signs: {params: {user: root}}"),), ""),
         ((params("user: alias://paths/u"), "aliases: {paths: {u: root}}"), ""),
-        ((params("user: null"), templates("signs: {like: base}"), "templates: {base: {type: process, params: {user: root}}}"), ""),
-        ((BY_VARIABLE, OVERRIDE, section("variables: {account: root}")), "applications.signs.variables.account"),
-        ((BY_VARIABLE, section("{variables: {account: signs}, sites: {hq: {variables: {account: root}}}}")), "sites.hq.variables.account"),
         (
-            (branch_roles("signs: {params: {user: '{var:account}'}}"), "variables: {account: signs}", section("variables: {account: root}")),
+            (
+                params("user: null"),
+                templates("signs: {like: base}"),
+                "templates: {base: {type: process, params: {user: root}}}",
+            ),
+            "",
+        ),
+        ((BY_VARIABLE, OVERRIDE, section("variables: {account: root}")), "applications.signs.variables.account"),
+        (
+            (BY_VARIABLE, section("{variables: {account: signs}, sites: {hq: {variables: {account: root}}}}")),
+            "sites.hq.variables.account",
+        ),
+        (
+            (
+                branch_roles("signs: {params: {user: '{var:account}'}}"),
+                "variables: {account: signs}",
+                section("variables: {account: root}"),
+            ),
             "applications.signs.variables.account",
         ),
     ],
-)  # fmt: skip
+)
 def test_no_override_variable_or_inheritance_hides_a_denied_value(changes, cause):
     error = only_error(*changes)
     assert error.rule == "S20"
@@ -164,8 +178,7 @@ def test_a_variable_cannot_carry_a_whole_map_past_the_grant():
 
 def test_a_variable_that_only_the_platform_defines_is_checked_in_each_role():
     assert (
-        roles(BY_VARIABLE, branch_roles("signs: {variables: {account: signs}}"))["b1-signs"].params["user"]
-        == "signs"
+        roles(BY_VARIABLE, branch_roles("signs: {variables: {account: signs}}"))["b1-signs"].params["user"] == "signs"
     )
 
 
@@ -218,11 +231,7 @@ def test_no_granted_role_shares_a_server_with_the_coordinator_or_the_administrat
     [
         (templates("signs: {node: x}"), branch_roles("pg: {node: x}")),
         (params("start_after: [pg]"),),
-        (
-            templates(
-                "report: {type: job, runs_with: signs, params: {user: signs, command: [x], follows: pg}}"
-            ),
-        ),
+        (templates("report: {type: job, runs_with: signs, params: {user: signs, command: [x], follows: pg}}"),),
         (templates("signs: {like: other}"),),
     ],
 )
@@ -243,10 +252,7 @@ def test_ties_to_other_applications_are_rejected(change):
         ("signs2: {keys: [/kv/sites/]}", "S20"),
         ("signs2: {keys: [sites/b1/signs/]}", "S20"),
         ("signs2: {keys: ['{site}/x/']}", "S20"),
-        *(
-            (f"signs2: {{keys: ['{prefix}']}}", "S00")
-            for prefix in ("x", "", "/", "/kv/", "/private/", "x{site}/")
-        ),
+        *((f"signs2: {{keys: ['{prefix}']}}", "S00") for prefix in ("x", "", "/", "/kv/", "/private/", "x{site}/")),
     ],
 )
 def test_an_unsafe_grant_is_rejected(written, rule):
@@ -273,9 +279,7 @@ def test_extending_an_unused_template_of_the_platform_changes_only_the_applicati
 
 
 def _file(text):
-    return {
-        "applications": {"signs": {"templates": {"signs": {"params": {"files": {"f": {"template": text}}}}}}}
-    }
+    return {"applications": {"signs": {"templates": {"signs": {"params": {"files": {"f": {"template": text}}}}}}}}
 
 
 @pytest.mark.parametrize(
@@ -317,9 +321,7 @@ def test_a_granted_section_has_a_size_limit(change):
     assert (error.rule, error.path) == ("S19", SECTION)
 
 
-@pytest.mark.parametrize(
-    "own", [{}, {"environment": None}, {"environment": {model.NO_NEW_PRIVILEGES_VARIABLE: None}}]
-)
+@pytest.mark.parametrize("own", [{}, {"environment": None}, {"environment": {model.NO_NEW_PRIVILEGES_VARIABLE: None}}])
 def test_every_granted_role_has_no_new_privileges_in_a_form_that_older_servers_accept(own):
     whole = team_documents.data(params("environment: {A: a}"))
     whole["site_templates"]["branch"]["roles"]["signs"]["params"] = own
@@ -343,9 +345,7 @@ def test_the_plan_names_the_servers_that_are_too_old_for_a_grant():
     }
     (warning,) = grant_warnings.outdated_server_warnings(expansion.expand(compiled()), older)
     assert "b1-a (0.6.0, offline), b2-a (worker process of 0.6.0)" in warning
-    assert not list(
-        grant_warnings.outdated_server_warnings(expansion.expand(compiled("grants: null")), older)
-    )
+    assert not list(grant_warnings.outdated_server_warnings(expansion.expand(compiled("grants: null")), older))
     unrelated = {"b2-a": versions.InstalledVersions(8, {"b2-pg@10.1.2.11": 7})}
     assert not list(grant_warnings.outdated_server_warnings(expansion.expand(compiled()), unrelated))
 
@@ -354,9 +354,7 @@ def test_the_plan_names_the_servers_that_are_too_old_for_a_grant():
 def test_an_older_server_causes_a_warning_in_every_plan_but_blocks_none(active, verdict):
     live = transition.DocumentInUse(names.Version(1, 1), compiled(*active), frozenset({"b1-a"}))
     older = {"b1-a": versions.InstalledVersions(7)}
-    plan = transition.plan(
-        [live], compiled(), source_documents.CATALOGUE, today=dt.date(2026, 1, 1), older=older
-    )
+    plan = transition.plan([live], compiled(), source_documents.CATALOGUE, today=dt.date(2026, 1, 1), older=older)
     assert (plan.verdict, [warning.rule for warning in plan.warnings]) == (verdict, ["grants"])
 
 
@@ -395,9 +393,7 @@ def _unclassified(described, table, definitions, path=()):
     if isinstance(entries := described.get("additionalProperties"), dict):
         yield from _unclassified(entries, rules.get(grants.ANY_NAME), definitions, (*path, "*"))
     for key, below in described.get("properties", {}).items():
-        yield from (
-            _unclassified(below, rules[key], definitions, (*path, key)) if key in rules else [(*path, key)]
-        )
+        yield from (_unclassified(below, rules[key], definitions, (*path, key)) if key in rules else [(*path, key)])
 
 
 @pytest.mark.parametrize(
@@ -417,6 +413,4 @@ def test_every_parameter_and_every_key_of_a_section_is_classified(name, table):
 
 
 def test_every_key_of_a_template_is_classified():
-    assert {field.name for field in msgspec.structs.fields(source.SourceTemplate)} == set(
-        grants.TEMPLATE_KEYS
-    )
+    assert {field.name for field in msgspec.structs.fields(source.SourceTemplate)} == set(grants.TEMPLATE_KEYS)

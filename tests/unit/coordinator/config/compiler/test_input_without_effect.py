@@ -46,9 +46,7 @@ def test_a_removal_causes_a_warning_unless_null_is_written(value, warnings):
 
 
 def test_null_removes_an_inherited_server():
-    text = TEXT.replace(
-        "    domains: [branch]\n", "    domains: [branch]\n    servers: {b: {labels: {x: y}}}\n"
-    )
+    text = TEXT.replace("    domains: [branch]\n", "    domains: [branch]\n    servers: {b: {labels: {x: y}}}\n")
     site = "b001: {like: branch, servers: {a: 10.1.1.11, b: null}, structure: {a: [pg, shop2]}}"
     result = check_text(text.replace(B001, site))
     assert result.findings == ()

@@ -38,9 +38,7 @@ def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordina
         return [(use.subject, use.feature.readers) for use in uses]
 
     assert needs() == []
-    assert needs(f"notify: {{ops: {{{change}}}}}") == [
-        ("notify.ops", features.AffectedComponents.COORDINATOR)
-    ]
+    assert needs(f"notify: {{ops: {{{change}}}}}") == [("notify.ops", features.AffectedComponents.COORDINATOR)]
 
 
 def test_an_unverified_mail_server_needs_coordinators_that_know_the_setting():

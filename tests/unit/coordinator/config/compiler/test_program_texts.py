@@ -16,8 +16,8 @@ def compiled(kind, params):
 def test_numbers_and_booleans_in_the_texts_of_a_program_keep_their_spelling():
     params = compiled(
         "process",
-        "{command: [app, 010, 3.10], environment: {PHONE: +4930123, DEBUG: False}, ready: {exec: [ok, 1e3], failures: 3},"
-        " files: {a: 1.50, b: {text: 007, mode: 0644}}, umask: 027}",
+        "{command: [app, 010, 3.10], environment: {PHONE: +4930123, DEBUG: False}, ready: {exec: [ok, 1e3], failures: "
+        "3}, files: {a: 1.50, b: {text: 007, mode: 0644}}, umask: 027}",
     )
     assert params == {
         "command": ["app", "010", "3.10"],
@@ -28,9 +28,7 @@ def test_numbers_and_booleans_in_the_texts_of_a_program_keep_their_spelling():
     }
 
 
-@pytest.mark.parametrize(
-    ("written", "value"), [("0644", "0644"), ("+49", "+49"), ("3.10", "3.10"), ("10", 10)]
-)
+@pytest.mark.parametrize(("written", "value"), [("0644", "0644"), ("+49", "+49"), ("3.10", "3.10"), ("10", 10)])
 def test_the_default_of_a_job_parameter_keeps_its_spelling(written, value):
     params = compiled("job", f"{{command: [app], parameters: {{a: {{default: {written}}}}}}}")
     assert params["parameters"] == {"a": {"default": value}}

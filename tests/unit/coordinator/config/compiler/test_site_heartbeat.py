@@ -9,9 +9,7 @@ STANDBY = "templates: {pg: {params: {standby: [follow], synced: [synced], standb
 
 
 def test_a_site_inherits_the_interval_and_can_return_to_the_default():
-    document = source_documents.compiled(
-        "{site_templates: {branch: {heartbeat: 30s}}, sites: {b002: {heartbeat: 2s}}}"
-    )
+    document = source_documents.compiled("{site_templates: {branch: {heartbeat: 30s}}, sites: {b002: {heartbeat: 2s}}}")
     assert site_heartbeat.intervals_s(expansion.expand(document)) == {"b001": 30}
 
 

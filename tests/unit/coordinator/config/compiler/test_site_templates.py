@@ -29,9 +29,7 @@ def test_a_site_template_generates_a_document_that_released_servers_read():
 
 def test_the_order_of_keys_does_not_change_the_result():
     def reversed_keys(value):
-        return (
-            {key: reversed_keys(value[key]) for key in reversed(value)} if isinstance(value, dict) else value
-        )
+        return {key: reversed_keys(value[key]) for key in reversed(value)} if isinstance(value, dict) else value
 
     source = data(AGENT % "all")
     assert check_text(json.dumps(reversed_keys(source))).document == compiled(AGENT % "all")
@@ -113,9 +111,7 @@ def test_a_reference_to_a_selected_role_means_the_copy_on_the_same_server():
 
 def test_private_sites_may_use_the_same_addresses():
     assert roles(NAT)["b002-shop1"].references == {"address:b002-pg": "192.168.1.12"}
-    assert {
-        finding.rule for finding in check(NAT, "site_templates: {branch: {network: routed}}").findings
-    } == {"S14"}
+    assert {finding.rule for finding in check(NAT, "site_templates: {branch: {network: routed}}").findings} == {"S14"}
 
 
 @pytest.mark.parametrize(
@@ -187,9 +183,7 @@ def test_too_many_roles_are_rejected_before_they_are_generated(placement, monkey
 def test_tiercast_1_rejects_the_new_keys_and_names_the_schema():
     result = check({"schema": "tiercast/1"})
     assert result.document is None
-    assert "tiercast/2" in next(
-        finding.message for finding in result.findings if finding.path == ("variables",)
-    )
+    assert "tiercast/2" in next(finding.message for finding in result.findings if finding.path == ("variables",))
 
 
 @pytest.mark.parametrize(

@@ -66,26 +66,62 @@ def test_only_a_line_of_tags_disappears(template, text):
 @pytest.mark.parametrize(
     ("template", "variables", "text"),
     [
-        ("{{ fee }} {{ fee * 2 }} {{ fee + 1 }} {{ fee > 1 }} {{ fee is number }}", "{fee: 1.50}", "1.50 3.0 2.5 true true"),
+        (
+            "{{ fee }} {{ fee * 2 }} {{ fee + 1 }} {{ fee > 1 }} {{ fee is number }}",
+            "{fee: 1.50}",
+            "1.50 3.0 2.5 true true",
+        ),
         ("{{ 'on' if off else 'off' }}", "{off: 0.00}", "off"),
-        ("{{ p | max }} {{ p | sort | join(',') }} {{ p | tojson }}", "{p: [10.50, 9.90]}", "10.50 9.90,10.50 [10.50, 9.90]"),
-        ("{{ v == '1.10' }} {{ 'v' + v }} {{ v.split('.')[1] }} {{ {'1.10': 'a'}[v] }}", "{v: 1.10}", "true v1.10 10 a"),
-        ("{{ m.zip }} {{ m.zip + 1 }} {{ m.zip[:2] }} {{ m | tojson }}", "{m: {zip: 01234}}", '01234 1235 01 {"zip": "01234"}'),
+        (
+            "{{ p | max }} {{ p | sort | join(',') }} {{ p | tojson }}",
+            "{p: [10.50, 9.90]}",
+            "10.50 9.90,10.50 [10.50, 9.90]",
+        ),
+        (
+            "{{ v == '1.10' }} {{ 'v' + v }} {{ v.split('.')[1] }} {{ {'1.10': 'a'}[v] }}",
+            "{v: 1.10}",
+            "true v1.10 10 a",
+        ),
+        (
+            "{{ m.zip }} {{ m.zip + 1 }} {{ m.zip[:2] }} {{ m | tojson }}",
+            "{m: {zip: 01234}}",
+            '01234 1235 01 {"zip": "01234"}',
+        ),
         ("{{ missing | default(2.50) }} {{ '%s %.1f' % (2.50, 2.50) }}", "{}", "2.50 2.50 2.5"),
-        ("{{ 2.5 | round }} {{ 2.675 | round(2) }} {{ (1.1 * 3) | round(1, 'ceil') }} {{ 7 | round }}", "{}", "3.0 2.68 3.3 7"),
+        (
+            "{{ 2.5 | round }} {{ 2.675 | round(2) }} {{ (1.1 * 3) | round(1, 'ceil') }} {{ 7 | round }}",
+            "{}",
+            "3.0 2.68 3.3 7",
+        ),
         ("{{ a | bool }} {{ b | bool }} {{ 0 | bool }}", "{a: no, b: On}", "false true false"),
         ("{{ 'x=' ~ true }} {{ [true, 1] | join(',') }}", "{}", "x=true true,1"),
-        ("{{ api.keys }} {% for k, v in api.items() %}{{ k }}{% endfor %}", "{api: {keys: a, items: b}}", "a itemskeys"),
+        (
+            "{{ api.keys }} {% for k, v in api.items() %}{{ k }}{% endfor %}",
+            "{api: {keys: a, items: b}}",
+            "a itemskeys",
+        ),
         ("{{ api.values is defined }} {{ api['get'] | default('-') }}", "{api: {}}", "false -"),
-        ("{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}", "{name: a, server: db}", "a db b002-a b002-a"),
-        ("{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}", "{roles: [a], site: {name: b}}", "a b002-pg b"),
+        (
+            "{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}",
+            "{name: a, server: db}",
+            "a db b002-a b002-a",
+        ),
+        (
+            "{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}",
+            "{roles: [a], site: {name: b}}",
+            "a b002-pg b",
+        ),
         ("{{ offset | int | tojson }} {{ m | tojson }}", "{offset: +2, m: {zone: +0100}}", '2 {"zone": "+0100"}'),
         ("{{ phone | tojson }} {{ mode | int(base=8) }}", "{phone: +4930123, mode: 0644}", '"+4930123" 420'),
         ("{{ ports }} {{ q.items() | urlencode }}", "{ports: [80, 443], q: {a: 1, b: 2}}", "[80, 443] a=1&b=2"),
-        ("{{ log != 'off' }} {{ e.items() | sort | first | last }}", "{log: '{state}/x', e: {a: '{state}'}}", "true {state}"),
+        (
+            "{{ log != 'off' }} {{ e.items() | sort | first | last }}",
+            "{log: '{state}/x', e: {a: '{state}'}}",
+            "true {state}",
+        ),
         ("{{ host | upper }} {{ host == 'b002.lan' }}", "{host: '{site}.lan'}", "B002.LAN true"),
     ],
-)  # fmt: skip
+)
 def test_a_value_has_the_meaning_that_its_author_expects(template, variables, text):
     assert rendered(template, variables) == text
 
@@ -143,9 +179,7 @@ def test_an_operation_on_a_placeholder_is_rejected_if_the_file_is_certainly_wron
 )
 def test_an_expression_that_may_be_wrong_causes_a_warning_about_its_line(expression, text):
     result = checked(DB + "\n{{ " + expression + " }}", VARIABLES)
-    ((severity, message),) = {
-        (one.severity, one.message[:6]) for one in result.findings if "template" in one.message
-    }
+    ((severity, message),) = {(one.severity, one.message[:6]) for one in result.findings if "template" in one.message}
     assert (severity, message, file_of(result)) == ("warning", "line 2", text)
 
 
@@ -223,9 +257,7 @@ def test_a_number_on_which_releases_differ_follows_the_mode_until_a_suggested_li
 ):
     def read(values, *, is_mode_0_5):
         text = document("{{ " + expression + " }}", "{" + ", ".join(map(": ".join, values.items())) + "}")
-        return reading.read(
-            [reading.Source("a.yaml", text.encode())], running.RunningSystem(is_mode_0_5=is_mode_0_5)
-        )
+        return reading.read([reading.Source("a.yaml", text.encode())], running.RunningSystem(is_mode_0_5=is_mode_0_5))
 
     for is_mode_0_5 in (True, False):
         result = read(variables, is_mode_0_5=is_mode_0_5)

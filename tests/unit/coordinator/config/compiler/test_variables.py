@@ -30,9 +30,7 @@ def filled(text, *changes):
     return roles(shop(environment={"X": text}), *changes)["b001-shop1"].running_params["environment"]["X"]
 
 
-@pytest.mark.parametrize(
-    ("depth", "winner"), list(enumerate(["system", "template", "site", "server", "role"], 1))
-)
+@pytest.mark.parametrize(("depth", "winner"), list(enumerate(["system", "template", "site", "server", "role"], 1)))
 def test_the_nearest_variable_wins(depth, winner):
     assert filled("{var:x}", *LEVELS[:depth]) == winner
 
@@ -105,9 +103,7 @@ def test_variables_that_multiply_are_rejected_before_the_text_is_built():
 
 
 def test_a_reference_to_the_same_role_of_another_site_is_a_warning():
-    finding = only_finding(
-        "sites: {b002: {roles: {shop1: {params: {environment: {DB: '{address:b001-pg}'}}}}}}"
-    )
+    finding = only_finding("sites: {b002: {roles: {shop1: {params: {environment: {DB: '{address:b001-pg}'}}}}}}")
     assert (finding.rule, finding.severity) == ("S08", "warning")
 
 
@@ -133,9 +129,7 @@ def test_a_registered_feature_requires_tiercast_2(table, entry, change, monkeypa
     assert compiled().schema == "tiercast/1"
     flat = model.canonical(compiled(change)).decode()
     assert "tiercast/2" in flat
-    assert [finding.rule for finding in check_text(flat.replace("tiercast/2", "tiercast/1")).findings] == [
-        "S01"
-    ]
+    assert [finding.rule for finding in check_text(flat.replace("tiercast/2", "tiercast/1")).findings] == ["S01"]
 
 
 @pytest.mark.parametrize(
@@ -158,12 +152,8 @@ def test_a_file_with_only_comments_adds_nothing():
 
 
 def test_explain_gives_the_line_of_every_value():
-    result = explanation.explain_role(
-        reading.read_traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1"
-    )
-    lines = {
-        item.name: (item.value, item.line) for item in (*result.values, *result.variables, *result.references)
-    }
+    result = explanation.explain_role(reading.read_traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1")
+    lines = {item.name: (item.value, item.line) for item in (*result.values, *result.variables, *result.references)}
     assert lines == {
         "site": ("b002", 17),
         "server": ("b002-a", 13),

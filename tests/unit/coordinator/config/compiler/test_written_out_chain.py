@@ -1,4 +1,6 @@
-"""A chain made of site templates runs the same programs on the same servers as the chain that is written out by hand."""
+"""A chain made of site templates runs the same programs on the same servers as the chain that is written
+out by hand.
+"""
 
 import json
 
