@@ -31,7 +31,7 @@ from coordinator.support import atomic_file, syscalls
 
 MAX_LINKS = 40  # as in path_resolution(7)
 _NAME_BYTES = 255
-_HANDLE = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+_NO_FOLLOW = os.O_NOFOLLOW | os.O_CLOEXEC  # without O_PATH, because the client imports this module on macOS too
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _READ, _SEARCH = 0o4, 0o1
 
@@ -100,14 +100,14 @@ class Folder:
     def read_link(self, name: str) -> tuple[str, int]:
         """Return the target and the owner of a link, or an empty target if the entry is not a link."""
         try:
-            with _closing(os.open(name, _HANDLE, dir_fd=self.descriptor)) as handle:
+            with _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=self.descriptor)) as handle:
                 return os.readlink("", dir_fd=handle), os.fstat(handle).st_uid
         except FileNotFoundError:
             return "", -1
 
     def open_file(self, name: str) -> BinaryIO:
         """Open a regular file for reading."""
-        with _closing(os.open(name, _HANDLE, dir_fd=self.descriptor)) as handle:
+        with _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=self.descriptor)) as handle:
             status, owner = os.fstat(handle), os.fstat(self.descriptor).st_uid
             is_private = is_less_privileged(owner) and not _permits(status, owner, _READ)
             if is_private and stat.S_ISREG(status.st_mode) and not self._has_no_other_hard_links(name, status):
@@ -204,7 +204,7 @@ class Folder:
         for folder, name in self.walk():
             with (
                 contextlib.suppress(FileNotFoundError),
-                _closing(os.open(name, _HANDLE, dir_fd=folder.descriptor)) as handle,
+                _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=folder.descriptor)) as handle,
             ):
                 status = os.fstat(handle)
                 if stat.S_ISLNK(status.st_mode) and 0 in {status.st_uid, user}:
@@ -332,7 +332,7 @@ def _resolve(
             if not stat.S_ISDIR(status.st_mode):
                 raise UnsafePathError(f"{path} leads through a file that is not a directory")
             _check_access(path, status, users, _SEARCH)
-            child = os.open(pending.pop(), _HANDLE, dir_fd=handle)
+            child = os.open(pending.pop(), os.O_PATH | _NO_FOLLOW, dir_fd=handle)
             child_status = os.fstat(child)
             if stat.S_ISLNK(child_status.st_mode):
                 with _closing(child):
