@@ -12,7 +12,7 @@ import click
 from coordinator import program
 from coordinator.artifacts import release
 from coordinator.support import units
-from distribution import archive, build, interpreter, manual, wheels
+from distribution import archive, build, client_wheel, interpreter, manual, wheels
 from nodeagent.installer import install
 
 CHECKOUT = build.CHECKOUT
@@ -46,7 +46,7 @@ def _interpreters(named: str, architectures: list[str]) -> dict[str, interpreter
 @click.option("--architectures", default="", help="The architectures [default: that of this machine].")
 @click.option("--version", default="", help="The version number [default: that of the source].")
 def main(named: str, pythons: str, architectures: str, version: str) -> None:
-    """Build dist/tiercast-VERSION.tar.zst."""
+    """Build dist/tiercast-VERSION.tar.zst and the wheel of the Python client."""
     version = version or program.VERSION
     if not re.fullmatch(release.VERSION_PATTERN, version):
         raise click.ClickException(f"invalid version {version!r}; write it as 0.4.1 or 0.4.1+2")
@@ -72,6 +72,7 @@ def main(named: str, pythons: str, architectures: str, version: str) -> None:
     click.echo(f"sha256   {hashlib.sha256(path.read_bytes()).hexdigest()}")
     click.echo(f"runs on  {install.served(json.loads(index))}")
     click.echo(f"install  python3 {name}")
+    click.echo(f"client   pip install {client_wheel.build(CHECKOUT, version, CHECKOUT / 'dist').relative_to(CHECKOUT)}")
 
 
 main()

@@ -2,7 +2,7 @@
 
 The client is built on Tiercast's package of that name. If the name belongs to another module, the package is loaded
 under a private name, and the import statements of the package and of the client are redirected to it. Otherwise, this
-module does nothing.
+module does nothing. The distribution `tiercast-client` needs no redirection, and replaces this module.
 """
 
 import builtins

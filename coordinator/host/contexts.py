@@ -86,8 +86,14 @@ def parsed(data: bytes) -> object:
     try:
         return msgspec.json.decode(text)
     except msgspec.DecodeError:
-        import yaml  # noqa: PLC0415 30 ms, and only for a file that a person has written
-
+        if not text.strip():
+            return {}
+        try:
+            import yaml  # noqa: PLC0415 30 ms, and only for a file that a person has written
+        except ModuleNotFoundError:
+            raise errors.UsageError(
+                "the file is not JSON, and tiercast-client reads YAML only if PyYAML or the full package is installed"
+            ) from None
         try:
             content = yaml.safe_load(text)
         except yaml.YAMLError as error:

@@ -22,7 +22,7 @@ from coordinator.client import portable
 from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
-from tests.support import both_stores, loaded_commands, manual
+from tests.support import both_stores, loaded_commands, manual, small_client
 from tiercast import aio, transport
 
 pytestmark = [
@@ -59,6 +59,34 @@ with open(os.environ["TIERCAST_STATE"] + "/responses", "w") as responses:
             connection.sendall(json.dumps(request).encode() + b"\\n")
             print(connection.makefile().readline(), end="", file=responses, flush=True)
 time.sleep(600)
+"""
+SMALL_PROGRAM = """
+import asyncio, sys, tiercast
+from tiercast import aio
+
+client, local = tiercast.Client(), tiercast.Local(sys.argv[1])
+watch = client.watch("small/a")
+next(watch)
+with client.lease(30) as lease, client.lock("small-lock") as lock, client.campaign("small-election", "a"):
+    client.txn([lock.condition], [tiercast.Put("small/a", "1", lease=lease.id)])
+    client.wait_published("flags/small", client.put("flags/small", "2"))
+    print(next(watch).events[0].item.text, client.leader("small-election").text, local.get("flags/small").text)
+
+async def main():
+    client, local = aio.Client(), aio.Local(sys.argv[1])
+    watch = client.watch("small/b")
+    await anext(watch)
+    async with client.lease(30) as lease, client.lock("small-lock"), client.campaign("small-election", "b"):
+        await client.put("small/b", "3", lease=lease.id)
+        changes, leader = await anext(watch), await client.leader("small-election")
+        print(changes.events[0].item.text, leader.text, (await local.get("flags/small")).text)
+    await client.wait_published("flags/small", await client.delete("flags/small"))
+
+asyncio.run(main())
+try:
+    client.put("/config/a", "1")
+except tiercast.NotAllowedError:
+    print(client.wait(client.apply(sys.argv[2])).state)
 """
 
 
@@ -278,6 +306,12 @@ def test_the_examples_of_the_manual_run(system, monkeypatch):
     assert [values[0] for values in printed[:2]] == ["hello", "n1"]
     assert "/kv/flags/x" in printed[2][2]
     assert printed[3][0] == "converged"
+
+
+def test_both_clients_work_with_only_the_small_distribution(system, tmp_path):
+    arguments = [system.world.directory("north-b"), system.world.root / "system.json"]
+    command = [small_client.install(tmp_path).python, "-I", "-c", SMALL_PROGRAM, *arguments]
+    assert subprocess.check_output(command, text=True).splitlines() == ["1 a 2", "3 b 2", "converged"]
 
 
 def test_the_examples_of_the_manual_pass_mypy(tmp_path):

@@ -1,0 +1,132 @@
+"""The distribution `tiercast-client`: its files and its dependencies, and programs that have nothing else."""
+
+import importlib.metadata
+import json
+import shutil
+import subprocess
+import sys
+import tomllib
+import zipfile
+
+import pytest
+from hatchling.builders import sdist, wheel
+
+from client import hatch_build
+from coordinator import program
+from distribution import client_wheel
+from tests.support import small_client
+
+CHECKOUT = small_client.CHECKOUT
+
+
+@pytest.fixture(scope="module")
+def small(tmp_path_factory):
+    return small_client.install(tmp_path_factory.mktemp("small"))
+
+
+def run(small, directory, code, **variables):
+    (directory / "app.py").write_text(code)
+    done = subprocess.run(
+        [small.python, "app.py"], cwd=directory, env=variables, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def contents(path):
+    with zipfile.ZipFile(path) as archive:
+        return {name: archive.read(name) for name in archive.namelist()}
+
+
+def test_the_wheel_has_one_package_and_needs_only_the_msgspec_of_the_full_package(small):
+    information = f"tiercast_client-{program.VERSION}.dist-info"
+    assert {name.partition("/")[0] for name in contents(small.wheel)} == {"tiercast", information}
+    full = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
+    distribution = importlib.metadata.Distribution.at(small.packages / information)
+    assert distribution.requires == [one for one in full["dependencies"] if one.startswith("msgspec")]
+    assert distribution.metadata["Requires-Python"] == full["requires-python"]
+    assert distribution.read_text("licenses/LICENSE") == (CHECKOUT / "LICENSE").read_text()
+    assert not distribution.entry_points
+
+
+def test_a_wheel_from_the_source_distribution_is_the_same(small, tmp_path):
+    (archive,) = sdist.SdistBuilder(str(CHECKOUT / "client")).build(directory=str(tmp_path))
+    subprocess.run(["tar", "-xf", archive], cwd=tmp_path, check=True)
+    builder = wheel.WheelBuilder(archive.removesuffix(".tar.gz"))
+    (rebuilt,) = builder.build(directory=str(tmp_path), versions=["standard"])
+    assert contents(rebuilt) == contents(small.wheel)
+
+
+@pytest.mark.parametrize(("version", "expected"), [("0.9.1+2", "0.9.1+2"), ("0.9.1-hotfix", program.VERSION)])
+def test_the_wheel_has_the_version_of_the_archive_if_pip_accepts_it(tmp_path, version, expected):
+    assert client_wheel.build(CHECKOUT, version, tmp_path).name == f"tiercast_client-{expected}-py3-none-any.whl"
+
+
+@pytest.mark.parametrize("statement", ["import requests", "def late():\n    from a import b", "import coordinator.b"])
+def test_the_build_rejects_an_import_that_would_fail_after_the_installation(tmp_path, statement):
+    for folder in ("client", "tiercast", "coordinator"):
+        (tmp_path / folder).mkdir()
+    shutil.copy(CHECKOUT / "pyproject.toml", tmp_path)
+    (tmp_path / "client/isolation.py").touch()
+    (tmp_path / "tiercast/__init__.py").write_text("from coordinator import shared")
+    (tmp_path / "coordinator/shared.py").write_text(statement)
+    with pytest.raises(ValueError, match=r"^coordinator\.shared"):
+        hatch_build.collect(tmp_path)
+
+
+def test_every_module_loads_without_import_hooks_or_the_constants_of_linux(small, tmp_path):
+    (tmp_path / "coordinator.py").write_text("raise SystemExit('the client imported a module of the program')")
+    code = """if True:
+        import importlib, os, pkgutil, sys
+        del os.O_PATH
+        hooks = list(sys.meta_path)
+        import tiercast
+        for module in pkgutil.walk_packages(tiercast.__path__, "tiercast."):
+            if not module.name.endswith(".yaml_edit"):
+                importlib.import_module(module.name)
+        print(sys.meta_path == hooks, "tiercast.aio" in sys.modules)
+    """
+    assert run(small, tmp_path, code) == "True True\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (json.dumps({"current": "a", "contexts": {"b": {"server": "https://127.0.0.1:1"}}}), "known contexts: b"),
+        ("", "no system is configured"),
+        ("current: a\n", "only if PyYAML or the full package is installed"),
+    ],
+)
+def test_a_saved_context_is_read_or_the_error_names_the_missing_package(small, tmp_path, text, expected):
+    (tmp_path / "contexts").touch(0o600)
+    (tmp_path / "contexts").write_text(text)
+    code = "import tiercast\ntry: tiercast.Client()\nexcept tiercast.UsageError as error: print(error)"
+    assert expected in run(small, tmp_path, code, TIERCAST_CONTEXT_FILE="contexts")
+
+
+def test_installed_over_the_full_package_the_client_raises_its_exception_classes(small, tmp_path):
+    both = tmp_path / "both"
+    shutil.copytree(small.packages / "tiercast", both / "tiercast")
+    (both / "coordinator").symlink_to(CHECKOUT / "coordinator")
+    code = """if True:
+        import tiercast
+        from coordinator import errors
+        try: tiercast.Local().get(1)
+        except errors.UsageError as error: print(isinstance(error, tiercast.UsageError))
+    """
+    assert run(small, tmp_path, code, PYTHONPATH=str(both)) == "True\n"
+    (tmp_path / "coordinator.py").write_text("OWN = True")
+    assert (
+        run(small, tmp_path, "import tiercast, coordinator; print(coordinator.OWN)", PYTHONPATH=str(both)) == "True\n"
+    )
+
+
+def test_mypy_knows_the_types_of_the_client(small, tmp_path):
+    (tmp_path / "app.py").write_text(
+        "import tiercast\nfrom tiercast import aio\n"
+        "async def read() -> bytes:\n    return (await aio.Client().get_prefix('a'))[0].data\n"
+        "wrong: int = tiercast.Client().get_prefix('a')[0].text\n"
+    )
+    command = [sys.executable, "-m", "mypy", "--strict", "--python-executable", small.python, "app.py"]
+    lines = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout.splitlines()
+    assert [line.partition(": ")[0] for line in lines if ": error" in line] == ["app.py:5"], lines
