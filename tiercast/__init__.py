@@ -32,6 +32,7 @@ from tiercast.shared import (
     UnknownOutcomeError,
     UnreachableError,
     UsageError,
+    Watch,
 )
 from tiercast.transactions import Compare, Delete, Get, Put
 from tiercast.transport import InvalidDocumentError
@@ -40,5 +41,5 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError", "Entry", "LocalWrite", "Registration", "Service",
+    "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch",
 ]  # fmt: skip

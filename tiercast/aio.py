@@ -12,7 +12,7 @@ import functools
 import inspect
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
@@ -23,6 +23,7 @@ from coordinator.client.portable import agent
 from coordinator.host import contexts
 from coordinator.support import service_messages
 from tiercast import (
+    aio_closable,
     client,
     entries,
     items,
@@ -192,7 +193,9 @@ class Client:
     apply = _method(operations.apply)
 
     def close(self) -> None:
-        """Close the idle connections. A later call opens a new connection."""
+        """End the watches of this client and of `blocking`, and close the idle connections. A later call opens a new
+        connection.
+        """
         self.blocking.close()
 
     async def take(
@@ -239,11 +242,15 @@ class Client:
             stop.set_result(None)
             await asyncio.gather(waiting, return_exceptions=True)
 
-    async def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> AsyncIterator[client.Changes]:
+    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> aio_closable.Watch[client.Changes]:
         """Yield the current keys and then their changes. This is the asyncio form of `tiercast.Client.watch`."""
-        with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
-            while True:
-                yield await watch.next(self._api)
+
+        async def follow() -> AsyncGenerator[client.Changes, None]:
+            with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+                while True:
+                    yield await watch.next(self._api)
+
+        return aio_closable.Watch(self.blocking, follow())
 
     @contextlib.asynccontextmanager
     async def lease(self, ttl: float = 30.0) -> AsyncIterator[leases.Lease]:
@@ -289,6 +296,10 @@ class Local:
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
         self.blocking = local.Local(directory)
 
+    def close(self) -> None:
+        """End the watches of this client."""
+        self.blocking.close()
+
     async def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         return await local.read(_ASYNCIO, self.blocking.path, key, prefix=prefix)
 
@@ -300,13 +311,16 @@ class Local:
             line = await agent.services(_ASYNCIO, self.blocking.path, template)
         return msgspec.json.decode(line, type=service_messages.ServiceList)
 
-    async def watch_services(self, template: str = "") -> AsyncIterator[service_messages.ServiceList]:
-        with (
-            local_socket.converting_errors(),
-            contextlib.closing(agent.Watch.of_services(_ASYNCIO, self.blocking.path, template)) as lists,
-        ):
-            while True:
-                yield msgspec.json.decode(await lists.next(), type=service_messages.ServiceList)
+    def watch_services(self, template: str = "") -> aio_closable.Watch[service_messages.ServiceList]:
+        async def follow() -> AsyncGenerator[service_messages.ServiceList, None]:
+            with (
+                local_socket.converting_errors(),
+                contextlib.closing(agent.Watch.of_services(_ASYNCIO, self.blocking.path, template)) as lists,
+            ):
+                while True:
+                    yield msgspec.json.decode(await lists.next(), type=service_messages.ServiceList)
+
+        return aio_closable.Watch(self.blocking, follow())
 
     async def view(self, *, document: bool = False) -> dict[str, Any]:
         return await local.view(_ASYNCIO, self.blocking.path, document=document)
@@ -333,12 +347,16 @@ class Local:
     ) -> list[kv.LocalWrite]:
         return await local.send_many(agent.Sending(_ASYNCIO, self.blocking.path, 0.0, retry), prefix, entries)
 
-    async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False) -> aio_closable.Watch[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of
         `tiercast.Local.watch`.
         """
-        transactions.check_key(key)
-        changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix)
-        with contextlib.closing(changes), local_socket.converting_errors():
-            while True:
-                yield items.name_batch_keys(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))
+
+        async def follow() -> AsyncGenerator[kv.LocalChanges, None]:
+            transactions.check_key(key)
+            changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix)
+            with contextlib.closing(changes), local_socket.converting_errors():
+                while True:
+                    yield items.name_batch_keys(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))
+
+        return aio_closable.Watch(self.blocking, follow())

@@ -2,11 +2,11 @@
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 
 from coordinator.apitypes import base, kv
 from coordinator.client import selection
-from coordinator.client.portable import runtimes
+from coordinator.client.portable import closable, runtimes
 from coordinator.host import contexts
 from coordinator.support import service_messages
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
@@ -38,7 +38,8 @@ class Client:
         self._api = transport.create(self._system, retry)
 
     def close(self) -> None:
-        """Close the idle connections, as the garbage collector also does. A later call opens a new connection."""
+        """End the client's watches, and close its idle connections. A later call opens a new connection."""
+        closable.close_watches(self)
         self._api.close()
 
     # --- keys ---------------------------------------------------------------------------------------------------------
@@ -77,7 +78,7 @@ class Client:
         """
         return runtimes.run(operations.txn(self._api, compare, success, failure))
 
-    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> Iterator[Changes]:
+    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> closable.Watch[Changes]:
         """Watch a key or a prefix, and yield batches of changes.
 
         The first batch contains all current keys and has `reset` set. If `revision` is given, that batch is
@@ -85,10 +86,16 @@ class Client:
 
         The watch resumes after any outage. If the changes that it missed are no longer stored, the watch again
         yields all current keys with `reset` set.
+
+        The watch is a generator and a context manager. Any thread can end it with its `close` or the client's.
         """
-        with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
-            while True:
-                yield runtimes.run(watch.next(self._api))
+
+        def follow(runtime: runtimes.Runtime) -> Generator[Changes, None, None]:
+            with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+                while True:
+                    yield runtimes.run(watch.next(self._api.on(runtime)))
+
+        return closable.Watch(self, follow)
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
         """Wait for one batch of changes with a single long poll.

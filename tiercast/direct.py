@@ -112,7 +112,7 @@ class Channel:
 
     def using(self, runtime: runtimes.Runtime) -> "_Use":
         """Return a context manager that yields whether the caller may use a direct connection."""
-        return _Use(self._busy_threads if runtime is runtimes.BLOCKING else set())
+        return _Use(self._busy_threads if runtimes.is_blocking(runtime) else set())
 
     async def connection(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
         """Return the caller's connection, or None if the caller must use HTTPS. Unless the last attempt to connect has
@@ -145,7 +145,7 @@ class Channel:
         if self._process != ownership.current_process():
             self.close()
             self._process, self._busy_threads = ownership.current_process(), set()
-        if runtime is runtimes.BLOCKING:
+        if runtimes.is_blocking(runtime):
             return self._slots.get(None) or self._slots.setdefault(None, _Slot(direct_connection.ThreadConnection))
         loop, kind = _running_loop()()
         owner = weakref.ref(loop)

@@ -24,13 +24,14 @@ from typing import TypeVarTuple
 from coordinator import errors
 from coordinator.apitypes import frames
 from coordinator.client import connections
-from coordinator.client.portable import ownership
+from coordinator.client.portable import ownership, runtimes
 from tiercast import direct_requests
 
 CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
 PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen
 FRESH_S = 0.002  # after a response, the connection is used again without a check for its end
 _RECORDS = 64  # read at a time, so that an event loop can run its other tasks
+_BACKLOG_RECORDS = frames.WINDOW_BYTES // 64  # enough for a stream's whole window of the smallest batches
 _RECORD_BYTES = 16 * 1024
 
 _Arguments = TypeVarTuple("_Arguments")
@@ -97,17 +98,26 @@ class Connection:
         return exchange
 
     async def receive(
-        self, exchange: Exchange, timeout_s: float = math.inf, *, extend: bool = False
+        self,
+        exchange: Exchange,
+        timeout_s: float = math.inf,
+        *,
+        extend: bool = False,
+        runtime: runtimes.Runtime = runtimes.BLOCKING,
     ) -> frames.Response:
         """Return the next response to a request. Raises `OSError` if the connection fails or the time is up.
 
         With `extend`, the time starts again whenever a part of a large frame arrives, so a slow line is no failure.
+        The limit of `runtime` applies in any case.
         """
         if exchange.is_stream and ownership.is_foreign(self._socket):  # the program has run since the last response
             raise ConnectionError(self.failure or "the connection belongs to another process")
         left_s = timeout_s
         while not exchange.responses and not self.failure:
-            await self._wait(exchange, left_s)
+            await self._wait(exchange, step_s := runtimes.allow_wait(runtime, left_s))
+            if step_s < left_s:
+                left_s -= step_s
+                continue
             if exchange.responses or not extend:
                 break
             if (left_s := self._progressed_at + timeout_s - time.monotonic()) <= 0:
@@ -117,11 +127,23 @@ class Connection:
         response = exchange.responses.popleft()
         if response.more:
             exchange.is_stream = True
-            exchange.consumed_bytes += len(response.body)
-            if exchange.consumed_bytes >= frames.WINDOW_BYTES // 2:
-                self._with_lock(self._send, frames.Consumed(exchange.number, exchange.consumed_bytes))
-                exchange.consumed_bytes = 0
+            self._report_consumed(exchange, len(response.body))
         return response
+
+    def receive_backlog(self, exchange: Exchange) -> list[frames.Response]:
+        """Return the further responses of a stream that have already arrived, except one that ends the stream."""
+        self._with_lock(self._transfer, _BACKLOG_RECORDS)
+        backlog = []
+        while exchange.responses and exchange.responses[0].more:
+            backlog.append(exchange.responses.popleft())
+        self._report_consumed(exchange, sum(len(response.body) for response in backlog))
+        return backlog
+
+    def _report_consumed(self, exchange: Exchange, size_bytes: int) -> None:
+        exchange.consumed_bytes += size_bytes
+        if exchange.consumed_bytes >= frames.WINDOW_BYTES // 2:
+            self._with_lock(self._send, frames.Consumed(exchange.number, exchange.consumed_bytes))
+            exchange.consumed_bytes = 0
 
     def finish(self, exchange: Exchange) -> None:
         """Forget a request, and cancel it if it is unfinished. This never waits, so a finalizer may call it."""
@@ -201,11 +223,13 @@ class Connection:
         except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
             pass
 
-    def _transfer(self) -> None:
-        """Deliver the responses that have arrived, and send what the socket accepts."""
+    def _transfer(self, records: int = 0) -> None:
+        """Deliver the responses that have arrived, and send what the socket accepts. With `records`, read until the
+        socket is empty or that many TLS records have been read.
+        """
         if self.failure:
             return
-        for _ in range(_RECORDS):
+        for _ in range(records or _RECORDS):
             try:
                 data = self._socket.recv(_RECORD_BYTES)
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -221,7 +245,7 @@ class Connection:
                     self._progressed_at = self._received_at
             if self._parser:
                 self._progressed_at = self._received_at
-            elif len(self._exchanges) == 1 and len(data) < _RECORD_BYTES:
+            elif not records and len(self._exchanges) == 1 and len(data) < _RECORD_BYTES:
                 break  # probably nothing follows, and the next wait would report it
         self._write()
 

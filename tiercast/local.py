@@ -3,14 +3,14 @@ outbox entries to it, without a token.
 """
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from typing import Any
 
 import msgspec
 
 from coordinator.apitypes import kv
 from coordinator.client import local_socket
-from coordinator.client.portable import agent, runtimes
+from coordinator.client.portable import agent, closable, runtimes
 from coordinator.support import service_messages
 from tiercast import items, transactions
 
@@ -26,6 +26,10 @@ class Local:
         """
         self.path = local_socket.path(os.environ, None if directory is None else os.fspath(directory))
 
+    def close(self) -> None:
+        """End the watches of this client."""
+        closable.close_watches(self)
+
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
         return runtimes.run(read(runtimes.BLOCKING, self.path, key, prefix=prefix))
@@ -34,22 +38,27 @@ class Local:
         """Return a key with its value, or None if it does not exist."""
         return next(iter(self.read(key).items), None)
 
-    def watch(self, key: str, *, prefix: bool = False) -> Iterator[kv.LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False) -> closable.Watch[kv.LocalChanges]:
         """Watch published keys, and yield batches of changes. The first batch contains all current keys and has
         `reset` set. The watch continues after a restart of the server agent.
         """
         transactions.check_key(key)
-        return (items.name_batch_keys(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
+
+        def follow(runtime: runtimes.Runtime) -> Generator[kv.LocalChanges, None, None]:
+            for batch in local_socket.watch(self.path, key, prefix=prefix, runtime=runtime):
+                yield items.name_batch_keys(batch)
+
+        return closable.Watch(self, follow)
 
     def services(self, template: str = "") -> service_messages.ServiceList:
         """Return the site's programs with their states, or only those of one role template."""
         return local_socket.services(self.path, template)
 
-    def watch_services(self, template: str = "") -> Iterator[service_messages.ServiceList]:
+    def watch_services(self, template: str = "") -> closable.Watch[service_messages.ServiceList]:
         """Yield the result of `services` at once and after each change. The watch continues after a restart of the
         server agent.
         """
-        return local_socket.watch_services(self.path, template)
+        return closable.Watch(self, lambda runtime: local_socket.watch_services(self.path, template, runtime=runtime))
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> kv.LocalWrite:
         """Set a key that this server reports, and return when it is on the server's disk. With `wait`, also wait up to

@@ -143,7 +143,7 @@ class Transport:
                 return None
             exchange = connection.start(request)
             try:
-                response = await connection.receive(exchange, timeout_s, extend=True)
+                response = await connection.receive(exchange, timeout_s, extend=True, runtime=self.runtime)
             except OSError as error:
                 raise errors.UnknownOutcomeError(
                     f"{connection.url} received the request but did not respond "
@@ -246,7 +246,9 @@ class Transport:
                 if is_allowed and (connection := await self.channel.standby(self.runtime, direct.CALL_WAIT_S)):
                     exchange = connection.start(request)
                     try:
-                        response = await connection.receive(exchange, min(timeout_s, self._response_s), extend=True)
+                        response = await connection.receive(
+                            exchange, min(timeout_s, self._response_s), extend=True, runtime=self.runtime
+                        )
                     finally:
                         connection.finish(exchange)
                     if not response.code:

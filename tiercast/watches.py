@@ -101,7 +101,7 @@ class Watch:
         wait_s: float,
     ) -> operations.Changes | None:
         try:
-            response = await connection.receive(exchange, wait_s)
+            response = await connection.receive(exchange, wait_s, runtime=api.runtime)
             answer = transport.to_answer(response)
         except TimeoutError:  # a failed connection raises `ConnectionError` instead
             return operations.Changes(self._revision - 1, ())
@@ -123,11 +123,18 @@ class Watch:
         if not response.more:
             self.close()
             return None
-        batch = answer.as_(kv.Watched)
-        if batch.reset:
+        return await self._merge(api, [answer, *map(transport.to_answer, connection.receive_backlog(exchange))])
+
+    async def _merge(self, api: transport.Transport, answers: list[api_client.Answer]) -> operations.Changes | None:
+        """Return the batches of a stream as one batch, or None if the watch must read the keys again."""
+        batches = [answer.as_(kv.Watched) for answer in answers]
+        if batches[-1].reset:  # the stream's last batch; after earlier ones, the next stream reports the reset again
             self.close()
+            batches.pop()
+        if not batches:
             self._revision = 0
             return None
         if not self._is_on_standby and await self._standby(api, 0.0):  # a standby has come back
             self.close()
-        return operations.Changes(batch.revision, items.name_batch_keys(batch).events)
+        events = tuple(event for batch in batches for event in items.name_batch_keys(batch).events)
+        return operations.Changes(batches[-1].revision, events)

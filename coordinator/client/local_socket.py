@@ -4,7 +4,7 @@
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 
 import msgspec
 
@@ -92,13 +92,18 @@ def send(
 
 
 def watch(
-    place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
+    place: str,
+    key: str,
+    *,
+    prefix: bool,
+    on_outage: Callable[[str], None] = lambda _reason: None,
+    runtime: runtimes.Runtime = runtimes.BLOCKING,
 ) -> Iterator[kv.LocalChanges]:
     """Yield the changes of published keys that the server agent reports. Once the agent has responded for the first
     time, the watch reconnects automatically whenever the agent restarts.
     """
     with converting_errors():
-        for line in agent.watch(place, key, prefix=prefix, on_outage=on_outage):
+        for line in agent.watch(place, key, prefix=prefix, on_outage=on_outage, runtime=runtime):
             yield msgspec.json.decode(line, type=kv.LocalChanges)
 
 
@@ -110,9 +115,13 @@ def services(place: str, template: str = "") -> service_messages.ServiceList:
 
 
 def watch_services(
-    place: str, template: str = "", *, on_outage: Callable[[str], None] = lambda _reason: None
-) -> Iterator[service_messages.ServiceList]:
+    place: str,
+    template: str = "",
+    *,
+    on_outage: Callable[[str], None] = lambda _reason: None,
+    runtime: runtimes.Runtime = runtimes.BLOCKING,
+) -> Generator[service_messages.ServiceList, None, None]:
     """Yield the result of `services` at once and after each change. The watch reconnects like `watch`."""
     with converting_errors():
-        for line in agent.watch_services(place, template, on_outage=on_outage):
+        for line in agent.watch_services(place, template, on_outage=on_outage, runtime=runtime):
             yield msgspec.json.decode(line, type=service_messages.ServiceList)

@@ -8,13 +8,14 @@ modules to reach the server agent.
 from __future__ import annotations
 
 import base64
+import functools
 import json
 import os
 import pathlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple, NoReturn
 
-from . import agent, runtimes
+from . import agent, closable, runtimes
 from .exceptions import (
     ConflictError,
     NoSpaceError,
@@ -120,6 +121,10 @@ class Local:
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
         self.path = _socket_path(directory)
 
+    def close(self) -> None:
+        """End the watches of this client."""
+        closable.close_watches(self)
+
     def read(self, key: str, *, prefix: bool = False) -> LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
         keys = json.loads(runtimes.run(agent.read(runtimes.BLOCKING, self.path, _validate_key(key), prefix=prefix)))
@@ -130,19 +135,21 @@ class Local:
         """Return a key with its value, or None if it does not exist."""
         return next(iter(self.read(key).items), None)
 
-    def watch(self, key: str, *, prefix: bool = False) -> Iterator[LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False) -> closable.Watch[LocalChanges]:
         """Yield all current keys, and then batches of changes. The watch survives a restart of the server agent."""
-        return map(_parse_changes, agent.watch(self.path, _validate_key(key), prefix=prefix))
+        lines = functools.partial(agent.watch, self.path, _validate_key(key), prefix=prefix)
+        return closable.Watch(self, lambda runtime: (_parse_changes(line) for line in lines(runtime=runtime)))
 
     def services(self, template: str = "") -> ServiceList:
         """Return the site's programs with their states, or only those of one role template."""
         return _parse_services(runtimes.run(agent.services(runtimes.BLOCKING, self.path, template)))
 
-    def watch_services(self, template: str = "") -> Iterator[ServiceList]:
+    def watch_services(self, template: str = "") -> closable.Watch[ServiceList]:
         """Yield the result of `services` at once and after each change. The watch survives a restart of the server
         agent.
         """
-        return map(_parse_services, agent.watch_services(self.path, template))
+        lines = functools.partial(agent.watch_services, self.path, template)
+        return closable.Watch(self, lambda runtime: (_parse_services(line) for line in lines(runtime=runtime)))
 
     def put(self, key: str, value: str | bytes, *, wait: float = 0.0) -> LocalWrite:
         """Set a key that this server reports, and wait up to `wait` seconds for the coordinator to commit it."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 import atexit
 import base64
 import contextlib
+import itertools
 import json
 import os
 import socket
@@ -24,6 +25,8 @@ RESTART_FILE = "restarting"
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
+_BACKLOG_BYTES = 4 * 1024 * 1024  # that a watch reads ahead; more than a socket's buffer holds
+_ERROR = b'{"error"'
 _TEMPLATE_CHARACTERS = 255
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
@@ -42,7 +45,7 @@ def checked(line: bytes) -> bytes:
     """Return one line of a response unchanged. Raises `TiercastError` if it reports an error or is incomplete."""
     if not line.endswith(b"\n"):
         raise exceptions.UnreachableError("the server agent closed the connection")
-    if line.startswith(b'{"error"'):
+    if line.startswith(_ERROR):
         refusal = json.loads(line)
         kind = _ERRORS.get(refusal.get("code"), exceptions.UsageError)
         raise kind(refusal["error"], hint=refusal.get("hint", ""))
@@ -119,6 +122,17 @@ class Exchange:
         del self._received[:end]
         self._answered_at = time.monotonic()
         return checked(line)
+
+    def take_backlog(self) -> list[bytes]:
+        """Return the further responses that have already arrived, up to the first error."""
+        assert self._socket is not None
+        with contextlib.suppress(OSError):  # `line` reports a failure
+            while len(self._received) < _BACKLOG_BYTES and (data := self._socket.recv(64 * 1024)):
+                self._received += data
+        *lines, _incomplete = bytes(self._received).split(b"\n")
+        backlog = [line + b"\n" for line in itertools.takewhile(lambda line: not line.startswith(_ERROR), lines)]
+        del self._received[: sum(map(len, backlog))]
+        return backlog
 
     def is_foreign(self) -> bool:
         """Return whether this process has inherited the connection or lost its descriptor."""
@@ -381,6 +395,7 @@ class Watch:
         self._request: dict[str, object] = {"watch": "keys", "key": key, "prefix": prefix}
         self._exchange: Exchange | None = None
         self._has_responded = False
+        self._unread: list[bytes] = []
 
     @classmethod
     def of_services(cls, runtime: runtimes.Runtime, place: str, template: str) -> Watch:
@@ -390,9 +405,18 @@ class Watch:
         return watch
 
     async def next(self, on_outage: Callable[[str], None] = lambda _reason: None) -> bytes:
-        """Return the next batch of changes. A forked process gets its own connection, and starts with all keys."""
+        """Return all changes that have arrived as one batch, or the latest list of services. A forked process gets its
+        own connection, and starts with all keys.
+        """
         if self._exchange is not None and self._exchange.is_foreign():
             self.close()
+        lines = self._unread or [await self._receive(on_outage)]
+        assert self._exchange is not None
+        lines += self._exchange.take_backlog()
+        line, self._unread = _merge_batches(lines) if self._request["watch"] == "keys" else (lines[-1], [])
+        return line
+
+    async def _receive(self, on_outage: Callable[[str], None]) -> bytes:
         while True:
             try:
                 if self._exchange is None:
@@ -413,21 +437,41 @@ class Watch:
     def close(self) -> None:
         if self._exchange is not None:
             self._exchange.close()
-        self._exchange = None
+        self._exchange, self._unread = None, []
+
+
+def _merge_batches(lines: list[bytes]) -> tuple[bytes, list[bytes]]:
+    """Return the leading batches as one, and the remaining batches. A reset lists keys, so it is never merged."""
+    if len(lines) == 1:
+        return lines[0], []
+    batches = list(itertools.takewhile(lambda batch: not batch.get("reset"), map(json.loads, lines)))
+    if not batches:
+        return lines[0], lines[1:]
+    events = [event for batch in batches for event in batch.get("events", ())]
+    return _ENCODER.encode({**batches[-1], "events": events}).encode(), lines[len(batches) :]
 
 
 def watch(
-    place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
+    place: str,
+    key: str,
+    *,
+    prefix: bool,
+    on_outage: Callable[[str], None] = lambda _reason: None,
+    runtime: runtimes.Runtime = runtimes.BLOCKING,
 ) -> Iterator[bytes]:
     """Yield the batches of a `Watch` in a blocking program."""
-    return _follow(Watch(runtimes.BLOCKING, place, key, prefix=prefix), on_outage)
+    return _follow(Watch(runtime, place, key, prefix=prefix), on_outage)
 
 
 def watch_services(
-    place: str, template: str, *, on_outage: Callable[[str], None] = lambda _reason: None
+    place: str,
+    template: str,
+    *,
+    on_outage: Callable[[str], None] = lambda _reason: None,
+    runtime: runtimes.Runtime = runtimes.BLOCKING,
 ) -> Iterator[bytes]:
     """Yield the current list of services, and then the whole list after each change, in a blocking program."""
-    return _follow(Watch.of_services(runtimes.BLOCKING, place, template), on_outage)
+    return _follow(Watch.of_services(runtime, place, template), on_outage)
 
 
 def _follow(changes: Watch, on_outage: Callable[[str], None]) -> Iterator[bytes]:

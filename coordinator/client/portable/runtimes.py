@@ -6,12 +6,17 @@ instead of suspending, so `run` completes such a coroutine in one step and needs
 
 from __future__ import annotations
 
+import contextlib
+import math
 import select
 import socket
+import threading
 import time
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
+INTERRUPT_S = 0.5  # the longest time until a wait notices `Limited.interrupt`
+_RESOLVE_S = 0.005  # between checks of a name lookup that runs in a thread
 _T = TypeVar("_T")
 _RECEIVE_BYTES = 64 * 1024  # for a much larger buffer, the C library maps new memory in every call
 
@@ -50,6 +55,77 @@ class Blocking:
 
 
 BLOCKING = Blocking()
+
+
+class Interrupted(BaseException):
+    """A `Limited` runtime has ended a wait. Like a cancellation in asyncio, it passes the handlers of errors."""
+
+
+class Limited:
+    """A runtime whose waits raise `Interrupted` after `limit_s` seconds, or after `interrupt` has been called."""
+
+    def __init__(self, runtime: Runtime, limit_s: float = math.inf) -> None:
+        self.runtime = runtime
+        self.deadline = time.monotonic() + limit_s
+        self.is_interrupted = False
+
+    def interrupt(self) -> None:
+        """End the current wait and all later ones. Any thread or a signal handler may call this method."""
+        self.is_interrupted = True
+
+    async def sleep(self, duration_s: float) -> None:
+        while duration_s > 0:
+            await self.runtime.sleep(step_s := allow_wait(self, duration_s))
+            duration_s -= step_s
+
+    async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
+        left_s = math.inf if timeout_s is None else timeout_s
+        while (step_s := allow_wait(self, left_s)) < left_s:
+            with contextlib.suppress(TimeoutError):
+                return await self.runtime.wait(connection, step_s, write=write)
+            left_s -= step_s
+        return await self.runtime.wait(connection, left_s, write=write)
+
+    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
+        """Look up a name in a thread, because `getaddrinfo` has no timeout."""
+        with contextlib.suppress(socket.gaierror):
+            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        results: list[Sequence[tuple[Any, ...]] | Exception] = []
+
+        def look_up() -> None:
+            try:
+                results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+            except (OSError, UnicodeError) as error:
+                results.append(error)
+
+        try:
+            threading.Thread(target=look_up, name="tiercast connect", daemon=True).start()
+        except RuntimeError:  # the interpreter is exiting, or the process may have no further thread
+            look_up()
+        while not results:
+            await self.sleep(_RESOLVE_S)
+        if isinstance(results[0], Exception):
+            raise results[0]
+        return results[0]
+
+
+def is_blocking(runtime: Runtime) -> bool:
+    """Return whether a runtime's waits block the thread."""
+    return is_blocking(runtime.runtime) if isinstance(runtime, Limited) else runtime is BLOCKING
+
+
+def time_left_s(runtime: Runtime) -> float:
+    """Return the time until a runtime's limit."""
+    return runtime.deadline - time.monotonic() if isinstance(runtime, Limited) else math.inf
+
+
+def allow_wait(runtime: Runtime, wait_s: float) -> float:
+    """Return how much of a wait may pass before the caller must ask again. Raises `Interrupted` if none may."""
+    if not isinstance(runtime, Limited):
+        return wait_s
+    if runtime.is_interrupted or (left_s := time_left_s(runtime)) <= 0:
+        raise Interrupted
+    return min(wait_s, left_s, INTERRUPT_S)
 
 
 def run(coroutine: Coroutine[Any, Any, _T]) -> _T:

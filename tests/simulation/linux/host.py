@@ -41,7 +41,7 @@ def install():
     event_loop.factory, event_loop.tune_garbage_collection = (lambda: loop.Loop), (lambda: None)
     runtimes.Blocking.wait = sockets.wait
     # The connection that threads share polls real descriptors, so the threads that renew leases use HTTPS.
-    direct.Channel.using = lambda _channel, runtime: contextlib.nullcontext(runtime is not runtimes.BLOCKING)
+    direct.Channel.using = lambda _channel, runtime: contextlib.nullcontext(not runtimes.is_blocking(runtime))
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
     artifact_cache.ArtifactCache.__init__.__defaults__ = (_run_artifact_task,)

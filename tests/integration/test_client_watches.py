@@ -1,0 +1,217 @@
+"""The watches of all Python clients: batches for a slow program, and closing from another thread."""
+
+import asyncio
+import collections.abc
+import concurrent.futures
+import contextlib
+import json
+import socket
+import threading
+
+import pytest
+
+import tiercast
+from coordinator.client import portable
+from coordinator.client.portable import runtimes
+from tests.support import conditions, direct_world
+from tiercast import aio, direct
+
+pytestmark = pytest.mark.integration
+WITHIN_S = direct_world.WITHIN_S
+on_both_paths = pytest.mark.parametrize("path", ["direct", "https"])
+with_both_clients = pytest.mark.parametrize("is_asyncio", [False, True], ids=["blocking", "asyncio"])
+
+
+@pytest.fixture(scope="module")
+def shared_system(tmp_path_factory):
+    with direct_world.running(tmp_path_factory.mktemp("watches")) as running:
+        yield running
+
+
+@pytest.fixture
+def system(shared_system, monkeypatch):
+    monkeypatch.setattr(runtimes, "INTERRUPT_S", 0.02)
+    monkeypatch.setattr(direct, "STREAM_WAIT_S", WITHIN_S)
+    yield shared_system
+    shared_system.cleanups.close()
+    until(lambda: not count_watches(shared_system))
+
+
+@pytest.fixture
+def read():
+    """Return a function that returns the next batch of either kind of watch, or None at its end."""
+    with asyncio.Runner() as runner:
+
+        async def read_next(watch):
+            return await anext(watch, None)
+
+        yield lambda watch: next(watch, None) if isinstance(watch, tiercast.Watch) else runner.run(read_next(watch))
+
+
+def until(condition):
+    conditions.until(condition, "the expected state", within_s=WITHIN_S)
+
+
+def count_watches(system):
+    return system.mic.ctx.kv.ceilings.watches.by_account.total()
+
+
+def connect(system, path, is_asyncio):
+    return aio.Client(system.client(path=path)) if is_asyncio else system.client(path=path)
+
+
+def close_while_reading(read, watch, is_waiting, closed):
+    """Close `closed` from another thread once the watch is waiting, and check that the watch ends normally."""
+
+    def close():
+        try:
+            until(is_waiting)
+        finally:
+            closed.close()
+
+    with concurrent.futures.ThreadPoolExecutor(1) as threads:
+        closing = threads.submit(close)
+        assert read(watch) is None
+        closing.result()
+    assert read(watch) is None
+
+
+@on_both_paths
+@with_both_clients
+def test_a_slow_watcher_gets_all_changes_that_have_arrived_in_one_batch(system, read, path, is_asyncio):
+    writer = system.client(path="https")
+    with connect(system, path, is_asyncio).watch("slow", revision=writer.put("slow", "")) as watch:
+        read(watch)
+        revisions = [writer.put("slow", str(number)) for number in range(40)]
+        writer.get("slow")  # the coordinator has sent the last change by now
+        changes = read(watch)
+    assert [event.item.mod_revision for event in changes.events] == revisions
+    assert changes.revision >= revisions[-1]
+
+
+@on_both_paths
+@with_both_clients
+@pytest.mark.parametrize("closed", ["watch", "client"])
+def test_another_thread_ends_a_waiting_watch(system, read, path, is_asyncio, closed):
+    client = connect(system, path, is_asyncio)
+    watch, other = client.watch("quiet"), system.client().watch("quiet")
+    assert read(watch).reset
+    close_while_reading(read, watch, lambda: count_watches(system), watch if closed == "watch" else client)
+    until(lambda: not count_watches(system))
+    assert read(other).reset
+    assert read(client.watch("quiet")).reset
+
+
+@with_both_clients
+def test_a_watch_can_be_closed_while_the_server_is_frozen(system, read, is_asyncio):
+    with socket.create_server((direct_world.HOST, 0)) as frozen, contextlib.ExitStack() as accepted:
+        client = tiercast.Client(servers=f"{direct_world.HOST}:{frozen.getsockname()[1]}", ca=system.ca)
+        client._api.channel = None
+        watch = (aio.Client(client) if is_asyncio else client).watch("a")
+        close_while_reading(read, watch, lambda: accepted.enter_context(frozen.accept()[0]), client)
+
+
+def test_a_watch_can_be_closed_while_a_name_lookup_hangs(system, read, monkeypatch):
+    asked, may_end = threading.Event(), threading.Event()
+
+    def look_up(*_arguments, flags=0, **_options):
+        if not flags:
+            asked.set()
+            may_end.wait()
+        raise socket.gaierror
+
+    client = tiercast.Client(servers="localhost:1", ca=system.ca)
+    client._api.channel = None
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    close_while_reading(read, client.watch("a"), asked.is_set, client)
+    may_end.set()
+
+
+def test_a_watch_is_still_a_generator(system):
+    client = system.client()
+    watch = client.watch("kept", revision=client.put("kept", "1"))
+    assert isinstance(watch, collections.abc.Generator)
+    assert iter(watch) is watch
+    assert watch.send(None).events
+    with pytest.raises(KeyError):
+        watch.throw(KeyError())
+    assert list(watch) == []
+    assert next(client.watch("kept", revision=client.put("kept", "2"))).events
+    until(lambda: not count_watches(system))  # dropping a watch ends it
+
+
+def test_an_asyncio_watch_is_still_a_generator_and_another_task_can_end_it(system):
+    client = aio.Client(system.client())
+
+    async def use():
+        async with client.watch("kept") as watch:
+            assert isinstance(watch, collections.abc.AsyncGenerator)
+            assert (await watch.asend(None)).reset
+            waiting = asyncio.create_task(anext(watch, None))
+            await conditions.eventually(lambda: count_watches(system))
+        assert await waiting is None
+        with pytest.raises(KeyError):
+            await client.watch("kept").athrow(KeyError())
+
+    asyncio.run(use())
+
+
+# --- local watches ----------------------------------------------------------------------------------------------------
+
+LOCALS = pytest.mark.parametrize("kind", [tiercast.Local, portable.Local, aio.Local], ids=["full", "portable", "aio"])
+
+
+def batch(revision, *, reset=False, **values):
+    events = [
+        {"type": "delete" if value is None else "put", "item": {"key": key, "value": value or ""}}
+        for key, value in values.items()
+    ]
+    return {"generation": 1, "revision": revision, "age_s": 0, "events": events, "reset": reset}
+
+
+@pytest.fixture
+def agent(tmp_path, monkeypatch):
+    """Return a function that makes the server agent respond to the next watch with all given lines at once."""
+    monkeypatch.setattr(runtimes, "INTERRUPT_S", 0.02)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TIERCAST_SOCKET", "agent.sock")
+
+    def serve(responses):
+        with listener.accept()[0] as connection:
+            connection.settimeout(WITHIN_S)
+            connection.recv(4096)
+            connection.sendall(b"".join(json.dumps(one).encode() + b"\n" for one in responses))
+            return connection.recv(1)
+
+    with socket.socket(socket.AF_UNIX) as listener, concurrent.futures.ThreadPoolExecutor(1) as threads:
+        listener.settimeout(WITHIN_S)
+        listener.bind("agent.sock")
+        listener.listen()
+        yield lambda *responses: threads.submit(serve, responses)
+
+
+@LOCALS
+def test_a_slow_local_watcher_gets_one_batch_between_resets_and_errors(agent, read, kind):
+    changes = (batch(2, a="2"), batch(3, a=None), batch(4, reset=True, b="4"), batch(5, b="5"), batch(6, c="6"))
+    agent(batch(1, reset=True, a="1"), *changes, {"error": "denied", "code": "not_allowed"})
+    with kind().watch("", prefix=True) as watch:
+        batches = [read(watch) for _ in range(4)]
+        with pytest.raises((tiercast.NotAllowedError, portable.NotAllowedError)):
+            read(watch)
+    assert [(one.revision, one.reset, [event.item.text for event in one.events]) for one in batches] == [
+        (1, True, ["1"]),
+        (3, False, ["2", ""]),
+        (4, True, ["4"]),
+        (6, False, ["5", "6"]),
+    ]
+
+
+@LOCALS
+@pytest.mark.parametrize("subject", ["watch", "watch_services"])
+def test_another_thread_ends_a_local_watch(agent, read, kind, subject):
+    local, served = kind(), agent(batch(1, reset=True) | {"services": []})
+    watch = getattr(local, subject)("a")
+    assert read(watch)
+    is_waiting = lambda: getattr(watch._changes, "gi_running", False) or getattr(watch, "_waits", None)  # noqa: E731 brief
+    close_while_reading(read, watch, is_waiting, local)
+    assert served.result() == b""
