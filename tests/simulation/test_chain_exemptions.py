@@ -1,4 +1,4 @@
-"""The checker excuses only what docs/reference/promises.md names as a limit."""
+"""The checker excuses only what docs/reference/limits-of-promises.md names as a limit."""
 
 import ast
 import pathlib
@@ -15,15 +15,15 @@ def exemptions():
     return {ast.literal_eval(call.args[0]) for call in calls if getattr(call.func, "attr", "") == "excuse"}
 
 
-def promises():
-    """Return the text of each promise by its ID, in lower case, on one line and without the targets of its links."""
-    page = (ROOT / "docs/reference/promises.md").read_text(encoding="utf-8")
+def limits_by_promise():
+    """Return the limits of each promise by its ID, in lower case, on one line and without the targets of links."""
+    page = (ROOT / "docs/reference/limits-of-promises.md").read_text(encoding="utf-8")
     plain = re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", page)
     sections = (section.partition(":") for section in plain.split("\n## ")[1:])
     return {promise: " ".join(text.lower().split()) for promise, _, text in sections}
 
 
 def test_every_exemption_quotes_a_limit_of_its_promise():
-    texts, limits = promises(), [one.split(": ", 1) for one in sorted(exemptions())]
+    texts, limits = limits_by_promise(), [one.split(": ", 1) for one in sorted(exemptions())]
     assert limits
     assert [(promise, phrase) for promise, phrase in limits if phrase.lower() not in texts[promise]] == []

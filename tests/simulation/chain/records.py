@@ -192,8 +192,8 @@ class Records:
     def excuse(self, limit, case=None):
         """Count a case that a check has passed over because of a limit of its promise, and return True.
 
-        `limit` is the promise's ID and a phrase from its section of docs/reference/promises.md. A check that evaluates
-        the same case repeatedly passes `case`, so that the case counts once.
+        `limit` is the promise's ID and a phrase from its section of docs/reference/limits-of-promises.md. A check that
+        evaluates the same case repeatedly passes `case`, so that the case counts once.
         """
         if case is None or (limit, case) not in self._exemptions:
             self._exemptions.add((limit, case))
