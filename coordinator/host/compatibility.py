@@ -1,7 +1,7 @@
 """Implements the compatibility modes, which keep the behaviour of a release wherever a later release changed it. Mode
 0.1 includes mode 0.2. Mode 0.3 stands apart: it concerns only file templates, which the earlier releases did not have,
 so only the compiler reads it. The *recent* modes are 0.5 and 0.6, of which the first includes the second. A system can
-be in a recent mode and in an earlier one at once. docs/compatibility.md lists the differences.
+be in a recent mode and in an earlier one at once. docs/old-releases.md lists the differences.
 
 The mode is a system-wide setting, and reaches each component as follows:
 

@@ -1,4 +1,4 @@
-"""The differences between releases that CHANGELOG.md and docs/compatibility.md name. Any other difference fails a
+"""The differences between releases that CHANGELOG.md and docs/old-releases.md name. Any other difference fails a
 replay.
 """
 

@@ -31,7 +31,7 @@ option where it first occurs."""
 GROUP_OPTIONS = {"server": "--dir", "store": "--dir"}
 """The common option that nearly every command of a group accepts. Only the group's entry lists it."""
 RULES = {
-    "compat": "../compatibility.md#compatibility-mode",
+    "compat": "../old-releases.md#compatibility-mode",
     "exec": "fleet.md#commands-copies-and-forwarded-ports",
     "kv lock": "kv.md#locks",
     "kv render": "render.md",
@@ -313,7 +313,7 @@ def test_the_page_of_commands_is_what_the_commands_say() -> None:
 
 
 def test_every_measurement_stands_in_the_page_of_measuring() -> None:
-    page = (tree.ROOT / "docs" / "bench.md").read_text(encoding="utf-8")
+    page = (tree.ROOT / "bench" / "README.md").read_text(encoding="utf-8")
     measured = [words[1] for words, _ in commands() if words[0] == BENCH and len(words) > 1]
     assert [name for name in measured if not re.search(rf"(?<![\w-]){name}(?![\w-])", page)] == []
 

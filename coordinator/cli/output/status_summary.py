@@ -300,7 +300,7 @@ _LEAVING = {
     "0.5": _LEAVING_0_5,
     "0.6": _LEAVING_0_5,
 }
-_LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `tiercast compat off`"
+_LEAVING_0_2 = "after adapting your scripts (see docs/old-releases.md), run `tiercast compat off`"
 
 
 def _compatibility_notes(view: base.StatusView) -> Iterator[str]:

@@ -18,7 +18,7 @@ _File = tuple[names.RoleName, str]
 """The name of a role and of one of its files."""
 _HINT = (
     "review these files in the plan; the changelog lists the corrections of each release, "
-    "and docs/compatibility.md says what the compatibility modes 0.3 and 0.5 change"
+    "and docs/old-releases.md says what the compatibility modes 0.3 and 0.5 change"
 )
 
 

@@ -77,7 +77,7 @@ def test_the_sessions_do_not_differ_since_0_4(earlier, later, name):
 
 
 def test_the_manual_names_every_accepted_difference():
-    page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
+    page = " ".join((releases.HERE.parents[1] / "docs/old-releases.md").read_text(encoding="utf-8").split())
     table, notes = (
         page.partition("### Mode 0.2")[2].partition("### Mode 0.1")[0],
         " ".join((releases.HERE.parents[1] / "CHANGELOG.md").read_text(encoding="utf-8").split()),
