@@ -89,6 +89,7 @@ LONG_TIMEOUTS_S = {
     "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "coordinator.limits.LEASE_TTL_S": 600.0},
     # After these timeouts, the Python client would leave its direct connection for HTTPS.
     "client": {"tiercast.direct.CONNECT_S": 10.0, "tiercast.direct_connection.PING_S": 60.0},
+    "calls": {"coordinator.client.time_limits.FIRST_ATTEMPT_S": 60.0, "coordinator.client.time_limits.LEAVE_S": 60.0},
 }
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1

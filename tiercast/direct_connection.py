@@ -115,6 +115,8 @@ class Connection:
         left_s = timeout_s
         while not exchange.responses and not self.failure:
             await self._wait(exchange, step_s := runtimes.allow_wait(runtime, left_s))
+            if not exchange.responses and runtimes.time_left_s(runtime) <= 0:
+                self.retire()  # calls with short limits would never wait long enough to notice a frozen coordinator
             if step_s < left_s:
                 left_s -= step_s
                 continue

@@ -20,14 +20,17 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import frames, kv
-from coordinator.client import key_requests, polling
+from coordinator.client import key_requests, polling, time_limits
 from coordinator.client.portable import ownership, runtimes
+from coordinator.support import backoff
 from tiercast import direct_requests, transactions, transport
 
 RENEWALS = 3  # per time to live, at least
 FAILOVER_S = 15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve
 SHORTEST_INTERVAL_S = 1.0
 ATTEMPTS = 20  # per time to live, while no renewal succeeds
+REVOKE_PAUSE_MAX_S = 1.0  # between attempts to revoke a lease, while others may be waiting for its lock
+EXIT_S = 60.0  # how long those attempts may delay the program's exit; systemd kills a service after 90 s
 _FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
 _LOG = logging.getLogger("tiercast")
 
@@ -101,30 +104,60 @@ class Lease:
         self._guarded, self._check_due = (key, revision), _now() + self.ttl_s / RENEWALS
 
     def revoke(self) -> None:
-        """Delete the lease and its keys. If no coordinator responds, the lease expires instead."""
+        """Delete the lease and its keys. If no coordinator responds, a thread keeps trying until the lease expires."""
         runtimes.run(self.end(runtimes.BLOCKING))
 
     async def end(self, runtime: runtimes.Runtime) -> None:
-        """Revoke the lease through a runtime. If the caller is interrupted, a thread makes the one attempt instead."""
+        """Revoke the lease through a runtime. If this attempt fails or is interrupted, a thread continues."""
         if self.is_inherited:
             return
         self._ended.set()
         try:
-            await self._request_revocation(runtime)
-        except BaseException:
-            threading.Thread(
-                target=lambda: runtimes.run(self._request_revocation(runtimes.BLOCKING)),
-                name=f"tiercast revocation {self.id}",
-                daemon=True,
-            ).start()
+            failure = await self._request_revocation(runtime, 0)
+        except BaseException as interruption:
+            self._revoke_in_background(delays_exit=not isinstance(interruption, KeyboardInterrupt))
             raise
         finally:
             self._stops_renewing.set()
+        if failure is not None and transport.is_temporary(failure) and _now() < self._until:
+            self._revoke_in_background(delays_exit=True)
+        elif failure is not None:
+            self._give_up_revoking(failure.message)
 
-    async def _request_revocation(self, runtime: runtimes.Runtime) -> None:
-        api = self._api.on(runtime).once(self.ttl_s / RENEWALS / 2)
-        with contextlib.suppress(errors.TiercastError):
+    async def _request_revocation(self, runtime: runtimes.Runtime, attempt: int) -> errors.TiercastError | None:
+        """Make one attempt, and return its error unless the lease is gone."""
+        api = self._api.on(runtime).once(min(self.ttl_s / RENEWALS / 2, polling.SLACK_S), skip=attempt)
+        try:
             await api.submit(f"{key_requests.KV}/leases/{self.id}/revoke")
+        except errors.TiercastError as error:
+            return None if isinstance(error, errors.NotFoundError) else error
+        return None
+
+    def _revoke_in_background(self, *, delays_exit: bool) -> None:
+        name = f"tiercast revocation {self.id}"
+        try:
+            threading.Thread(target=self._keep_revoking, name=name, daemon=not delays_exit).start()
+        except RuntimeError:
+            self._give_up_revoking("no thread can be started for further attempts")
+
+    def _keep_revoking(self) -> None:
+        attempt, deadline = 1, self._until
+        while (failure := runtimes.run(self._request_revocation(runtimes.BLOCKING, attempt))) is not None:
+            if not threading.main_thread().is_alive():
+                deadline = min(deadline, _now() + EXIT_S)
+            if not transport.is_temporary(failure) or _now() >= deadline:
+                self._give_up_revoking(failure.message)
+                return
+            if attempt == 1:
+                _LOG.warning("cannot release %s yet: %s; retrying", self._describe(), failure.message)
+            time.sleep(backoff.delay_s(attempt - 1, transport.PAUSE_S, REVOKE_PAUSE_MAX_S))
+            attempt += 1
+
+    def _give_up_revoking(self, reason: str) -> None:
+        _LOG.warning("could not release %s, which stays until it expires: %s", self._describe(), reason)
+
+    def _describe(self) -> str:
+        return f"lease {self.id}" + ("" if self._guarded is None else f" of the key {self._guarded[0]}")
 
     def _keep_alive(self) -> None:
         attempts, next_attempt, until = 0, 0.0, self._until
@@ -238,17 +271,29 @@ class Lock:
                 hint="release the lock before you acquire it again",
             )
         self._obstacle = ""
-        deadline = math.inf if self._timeout is None else _now() + self._timeout
+        limited = runtime if self._timeout is None else runtimes.Limited(runtime, time_limits.limit_s(self._timeout))
         try:
-            while not await self._try_acquire(self._api.on(runtime), deadline):
-                if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
-                    raise errors.TimedOutError(  # noqa: TRY301 leaves the queue
-                        f"gave up waiting for the lock {self._name}", hint=self._obstacle
-                    )
+            await self._wait_in_queue(self._api.on(limited), cancelled)
         except BaseException:
-            await self.leave(runtime)
+            with contextlib.suppress(runtimes.Interrupted):  # a thread continues
+                await self.leave(runtimes.Limited(runtime, time_limits.LEAVE_S))
             raise
         self._is_first = True
+
+    async def _wait_in_queue(self, api: transport.Transport, cancelled: threading.Event | None) -> None:
+        deadline, hint = math.inf if self._timeout is None else _now() + self._timeout, ""
+        try:
+            while not await self._try_acquire(api, deadline):
+                if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
+                    break
+            else:
+                return
+        except (runtimes.Interrupted, errors.TiercastError) as error:
+            is_rejection = isinstance(error, errors.TiercastError) and not transport.is_temporary(error)
+            if is_rejection or runtimes.time_left_s(api.runtime) > 0:
+                raise
+            hint = "no coordinator has responded in time"
+        raise errors.TimedOutError(f"gave up waiting for the lock {self._name}", hint=self._obstacle or hint)
 
     async def _try_acquire(self, api: transport.Transport, deadline: float) -> bool:
         """Make one attempt to acquire the lock, and return whether it succeeded.
@@ -273,7 +318,7 @@ class Lock:
             else:
                 await self.leave(api.runtime)
         except errors.TiercastError as error:
-            if not transport.is_temporary(error) or _now() >= deadline:
+            if not transport.is_temporary(error) or _now() + transport.PAUSE_S >= deadline:
                 raise
             await api.pause()
         return False
@@ -307,7 +352,8 @@ class Lock:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
             self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision
         except BaseException:
-            await lease.end(api.runtime)
+            with contextlib.suppress(runtimes.Interrupted):  # a thread continues
+                await lease.end(api.runtime)
             raise
         lease.guard(self.key, self.revision)
         self._lease = lease

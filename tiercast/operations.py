@@ -10,7 +10,8 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, kv
-from coordinator.client import api_client, key_requests, service_requests
+from coordinator.client import api_client, key_requests, service_requests, time_limits
+from coordinator.client.portable import runtimes
 from coordinator.support import decoding, service_messages, wording
 from tiercast import direct_requests, items, sessions, transactions, transport
 
@@ -110,7 +111,11 @@ async def poll(api: transport.Transport, key: str, *, prefix: bool = False, revi
 
 
 async def wait_published(api: transport.Transport, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:
-    return await key_requests.wait_for_delivery(api.send, key, revision, timeout, time.monotonic)
+    limited = api.on(runtimes.Limited(api.runtime, time_limits.limit_s(timeout)))
+    try:
+        return await key_requests.wait_for_delivery(limited.send, key, revision, timeout, time.monotonic)
+    except runtimes.Interrupted:
+        raise errors.UnreachableError(f"no answer from {api.place}: timed out") from None
 
 
 async def leader(api: transport.Transport, election: str) -> kv.Item | None:

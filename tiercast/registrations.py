@@ -46,7 +46,7 @@ class Registration:
         threading.Thread(target=self._maintain, args=(ended,), name="tiercast registration", daemon=True).start()
 
     async def end(self, runtime: runtimes.Runtime) -> None:
-        """Delete the key through a runtime. If no coordinator responds, the key expires instead."""
+        """Delete the key through a runtime. If no coordinator responds, a thread keeps trying until the key expires."""
         if self._lease is not None and self._lease.is_inherited:  # the key belongs to the parent process
             return
         if self._ended is not None:

@@ -7,13 +7,14 @@ from collections.abc import Callable
 
 from coordinator import errors
 from coordinator.apitypes import base, stages
-from coordinator.client import api_client, migration_text, polling, waiting
+from coordinator.client import api_client, migration_text, polling, time_limits, waiting
 from coordinator.host import clock, contexts
 from tiercast import outcome, transport
 
 _LEAST_S = 1.0  # enough for one request, even with a timeout of 0
 _SEVERITIES = {"converged": 0, "reached": 1, "superseded": 2, "running": 3, "paused": 4}
 """Orders the outcomes as the exit codes do. Every other state is a failure."""
+_UNKNOWN = outcome.Outcome("running", "the coordinator did not respond")
 
 Connect = Callable[[contexts.Context], api_client.Client]
 
@@ -28,11 +29,16 @@ def wait(
     """Wait for the migration steps or rollout stages of an applied change, and then for the servers to become
     ready. Return the outcome. Raises `TiercastError` on failure.
     """
-    poller = polling.Poller(connect(system), clock.SystemClock(), time.sleep)
+    cut_off = time.monotonic() + time_limits.limit_s(timeout_s) + _LEAST_S * max(1, len(applied.parts))
+
+    def connect_limited(context: contexts.Context) -> api_client.Client:
+        return time_limits.LimitedClient(connect(context), time.monotonic, cut_off)
+
+    poller = polling.Poller(connect_limited(system), clock.SystemClock(), time.sleep)
     deadline = poller.clock.monotonic() + max(timeout_s, _LEAST_S)
     try:
         if applied.migration:
-            addresses = waiting.AddressCallbacks(lambda: system, connect, on_move)
+            addresses = waiting.AddressCallbacks(lambda: system, connect_limited, on_move)
             return _of_migration(
                 poller,
                 waiting.MigrationWatcher(poller, addresses, applied.migration, applied.version),
@@ -41,6 +47,8 @@ def wait(
         outcomes = [_of_release(poller, one, deadline) for one in applied.parts or (applied,)]
         return max(outcomes, key=lambda one: _SEVERITIES.get(one.state, len(_SEVERITIES)))
     except errors.TiercastError as error:
+        if transport.is_temporary(error) and time.monotonic() >= cut_off:
+            return _UNKNOWN
         raise transport.to_typed_error(error) from None
     finally:
         if poller.moved:
@@ -56,7 +64,7 @@ def _of_release(poller: polling.Poller, applied: base.Applied, deadline: float) 
 def _of_rollout(
     poller: polling.Poller, rollout: str, deadline: float, *, is_unchanged: bool = False
 ) -> outcome.Outcome:
-    result = outcome.Outcome("running", "the coordinator did not respond")
+    result = _UNKNOWN
     deadline = max(deadline, poller.clock.monotonic() + _LEAST_S)
     for view in waiting.rollout_views(
         poller, rollout, deadline, for_interrupted=not is_unchanged, for_change=not is_unchanged

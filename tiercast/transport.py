@@ -212,7 +212,7 @@ class Transport:
         """
         timeout_s = min(timeout_s, self._response_s)
         sent = time.monotonic()
-        deadline = sent + self._retry_s
+        deadline = sent + min(self._retry_s, runtimes.time_left_s(self.runtime) - PAUSE_S)
         unknown_outcome: errors.TiercastError | None = None
         while True:
             try:

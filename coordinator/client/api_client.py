@@ -2,6 +2,7 @@
 implements the interface, and tests use a fake client.
 """
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Protocol, TypeVar
 
@@ -70,6 +71,8 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
     """The number of addresses to try last, so that concurrent attempts do not all wait for the same server."""
     parameters: Mapping[str, object] = msgspec.field(default_factory=dict)
     """The values from which the query in `path` was built, if a direct connection can carry the request."""
+    limit_s: float = math.inf
+    """The time for the whole request at all servers, whereas `timeout_s` applies to each step."""
 
 
 def post(path: str, body: bytes, key: str) -> Ask:

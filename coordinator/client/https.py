@@ -12,6 +12,7 @@
 
 import contextlib
 import copy
+import math
 import os
 import socket
 import ssl
@@ -71,6 +72,16 @@ class HttpsClient:
         If no server can reach a coordinator, return a server's cached response. If there is no cached response
         either, raise the first error.
         """
+        if ask.limit_s == math.inf:
+            return await self._send_to_any(runtime, ask)
+        try:
+            return await self._send_to_any(runtimes.Limited(runtime, ask.limit_s), ask)
+        except runtimes.Interrupted:
+            if ask.method != "GET":
+                raise _unknown_outcome(self.place, TimeoutError()) from None
+            raise errors.UnreachableError(f"no answer from {self.place}: timed out") from None
+
+    async def _send_to_any(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
         fallbacks: list[api_client.Answer | api_client.ProblemError] = []
         attempts = self._new_attempts(ask)
         while connection := await self._next_connection(runtime, ask, attempts):
@@ -129,7 +140,7 @@ class HttpsClient:
         self._pool.close()
 
     def _new_attempts(self, ask: api_client.Ask) -> "_Attempts":
-        for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
+        for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s, ask.limit_s) if ask.patient else 0.0
         servers = self._servers
         first = ask.skip % len(servers)
         return _Attempts(servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s))

@@ -9,13 +9,15 @@ from typing import Any
 
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import kv
-from coordinator.client import api_client, polling
+from coordinator.client import api_client, polling, time_limits
 from coordinator.client.portable import runtimes
 from coordinator.support import wording
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
+FIRST_POLL_S = 1.0  # of a wait for a delivery, which then has a state to report if the coordinator stops responding
 
 Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
 """Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command
@@ -120,21 +122,34 @@ async def wait_for_delivery(
     send: Send, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
     """Wait until every reachable server has received a change to a published key, but no longer than `timeout_s`
-    seconds.
+    seconds. If `send` is cut off at the timeout, return the last known state.
     """
-    deadline = now() + timeout_s
+    deadline, state = now() + timeout_s, None
     while True:
-        wait_s = min(POLL_S, max(0.0, deadline - now()))
+        left_s = max(0.0, deadline - now())
+        wait_s = min(FIRST_POLL_S if state is None else POLL_S, left_s)
         ask = _build_long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
-        state = (await send(ask)).as_(kv.Delivery)
-        if not state.waiting or wait_s < POLL_S:
+        try:
+            state = (await send(ask)).as_(kv.Delivery)
+        except (errors.UnreachableError, runtimes.Interrupted):
+            if state is None or now() < deadline:
+                raise
+            return state
+        if not state.waiting or wait_s == left_s:
             return state
 
 
 def wait_for_delivery_blocking(
     client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
-    return runtimes.run(wait_for_delivery(_blocking_sender(client), key, revision, timeout_s, now))
+    limited = time_limits.LimitedClient(client, now, now() + time_limits.limit_s(timeout_s))
+    return runtimes.run(wait_for_delivery(_blocking_sender(limited), key, revision, timeout_s, now))
+
+
+def check_published(client: api_client.Client, key: str, timeout_s: float) -> None:
+    """Raise an error if a key is not published."""
+    ask = _build_long_poll("delivery", {"key": key, "revision": 1}, 0.0, patient=True)
+    client.call(msgspec.structs.replace(ask, limit_s=time_limits.limit_s(timeout_s)))
 
 
 def lock_queue_prefix(lock: str) -> str:

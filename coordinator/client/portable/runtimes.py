@@ -62,7 +62,11 @@ class Interrupted(BaseException):
 
 
 class Limited:
-    """A runtime whose waits raise `Interrupted` after `limit_s` seconds, or after `interrupt` has been called."""
+    """A runtime whose waits raise `Interrupted` after `limit_s` seconds, or after `interrupt` has been called.
+
+    A wait for a socket that reaches the limit raises `TimeoutError` instead, so that the caller notes the silent server
+    and tries another one first in its next call.
+    """
 
     def __init__(self, runtime: Runtime, limit_s: float = math.inf) -> None:
         self.runtime = runtime
@@ -81,8 +85,11 @@ class Limited:
     async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
         left_s = math.inf if timeout_s is None else timeout_s
         while (step_s := allow_wait(self, left_s)) < left_s:
-            with contextlib.suppress(TimeoutError):
+            try:
                 return await self.runtime.wait(connection, step_s, write=write)
+            except TimeoutError:
+                if time_left_s(self) <= 0:
+                    raise
             left_s -= step_s
         return await self.runtime.wait(connection, left_s, write=write)
 

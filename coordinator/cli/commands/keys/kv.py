@@ -183,7 +183,7 @@ def put(  # noqa: PLR0913 one for each option
         coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
     if wait_s is not None:
-        kv_published.require_published(console, key)
+        kv_published.require_published(console, key, wait_s)
     if if_absent or if_revision is not None:
         answer = _put_if_revision(console, request, if_revision or 0)
     else:

@@ -10,7 +10,7 @@ Unless the `tiercast` process itself dies, two guarantees hold:
 - The lock is released only after the command and its descendants have exited.
 """
 
-import contextlib
+import math
 import signal
 import subprocess
 import threading
@@ -24,7 +24,7 @@ from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
-from coordinator.client import api_client, key_requests
+from coordinator.client import api_client, key_requests, time_limits
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL
@@ -38,12 +38,18 @@ class LostError(errors.ConflictError):
 class Lease:
     """A lease that a command renews while it runs the user's command."""
 
-    def __init__(self, console: session.Session, ttl_s: float) -> None:
+    def __init__(self, console: session.Session, ttl_s: float, cut_off: float = math.inf) -> None:
+        """The requests fail after the time `cut_off`, until the caller changes `client.deadline`."""
         self._console = console
+        self.client = time_limits.LimitedClient(console.client(), console.clock.monotonic, cut_off)
         self.ttl_s = ttl_s
         begun = console.clock.monotonic()
-        granted = kv_requests.post(console, "leases", {"ttl_s": ttl_s}).as_(apitypes_kv.Lease)
+        granted = self.client.call(self._build_post("leases", {"ttl_s": ttl_s})).as_(apitypes_kv.Lease)
         self.number, self.until = granted.lease, begun + ttl_s
+
+    def _build_post(self, path: str, parameters: Mapping[str, object] | None = None) -> api_client.Ask:
+        body = b"" if parameters is None else msgspec.json.encode(parameters)
+        return api_client.post(f"{key_requests.KV}/{path}", body, self._console.random.token(16))
 
     @property
     def renewed_at(self) -> float:
@@ -53,9 +59,8 @@ class Lease:
     def renew(self) -> None:
         """Renew the lease, or do nothing if no coordinator responds. Raises `LostError` if the lock is lost."""
         begun = self._console.clock.monotonic()
-        path = f"{key_requests.KV}/leases/{self.number}/keepalive"
         try:
-            self._send(api_client.post(path, b"", self._console.random.token(16)))
+            self._send(self._build_post(f"leases/{self.number}/keepalive"))
             self._check()
         except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
             code = api_client.code_of(error)
@@ -72,12 +77,34 @@ class Lease:
     def _send(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request with a short timeout, so that one slow response does not use up the lease."""
         timeout_s = self.ttl_s / RENEWALS / 2
-        return self._console.client().call(msgspec.structs.replace(ask, timeout_s=timeout_s, patient=False))
+        return self.client.call(msgspec.structs.replace(ask, timeout_s=timeout_s, patient=False))
 
     def end(self) -> None:
-        """Release the lock. If no coordinator responds, the lease expires after its TTL instead."""
-        with contextlib.suppress(errors.TiercastError):
-            kv_requests.post(self._console, f"leases/{self.number}/revoke")
+        """Revoke the lease. If no coordinator responds, keep trying until the lease expires. A command that has given
+        up waiting at its timeout makes only one short attempt.
+        """
+        now, is_limited = self._console.clock.monotonic, self.client.deadline < math.inf
+        if is_limited:
+            self.client.deadline = now() + time_limits.LEAVE_S
+        is_announced = False
+        while (failure := self._request_revocation()) is not None:
+            if is_limited or api_client.code_of(failure) not in errors.RECOVERABLE or now() >= self.until:
+                self._console.message(
+                    f"could not release lease {self.number}, which stays until it expires: {failure.message}"
+                )
+                return
+            if not is_announced:
+                self._console.message(f"cannot release lease {self.number} yet: {failure.message}; retrying")
+            is_announced = True
+            self._console.sleep(kv_requests.AGAIN_S)
+
+    def _request_revocation(self) -> errors.TiercastError | None:
+        """Make one attempt, and return its error unless the lease is gone."""
+        try:
+            self._send(self._build_post(f"leases/{self.number}/revoke"))
+        except errors.TiercastError as error:
+            return None if api_client.code_of(error) == errors.NotFoundError.code else error
+        return None
 
 
 class _LockLease(Lease):
@@ -85,12 +112,12 @@ class _LockLease(Lease):
     in the lock's queue.
     """
 
-    def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
-        super().__init__(console, ttl_s)
+    def __init__(self, console: session.Session, key: str, ttl_s: float, cut_off: float) -> None:
+        super().__init__(console, ttl_s, cut_off)
         self.key = f"{key_requests.lock_queue_prefix(key)}{self.number:x}"
         put = {"op": "put", "key": self.key, "lease": self.number}
         try:
-            done = kv_requests.post(console, "txn", {"success": [put]})
+            done = self.client.call(self._build_post("txn", {"success": [put]}))
         except errors.TiercastError:
             self.end()
             raise
@@ -175,11 +202,13 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
         raise errors.UsageError("no key was specified")
     check_ttl(ttl)
     deadline_s = None if timeout is None else console.clock.monotonic() + timeout
+    cut_off = console.clock.monotonic() + time_limits.limit_s(timeout)
     while True:
-        lease = _LockLease(console, key, ttl)
+        lease = _LockLease(console, key, ttl, cut_off)
         try:
             with kv_programs.exit_on_signals():
                 _wait_for_lock(console, key, lease, deadline_s)
+            lease.client.deadline = math.inf
             variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
             return run(console, lease, f"the lock {key}", variables).code
         except LostError:  # the lease expired while waiting, so join the queue again
@@ -195,7 +224,7 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
     announced: str | None = None
     while True:
         try:
-            before, revision = key_requests.read_queue_blocking(console.client(), key, lease.revision)
+            before, revision = key_requests.read_queue_blocking(lease.client, key, lease.revision)
             if not before:
                 lease.renew()
                 return
@@ -209,12 +238,14 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
                     f"{key} is still locked after the timeout",
                     hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
                 )
-            key_requests.wait_for_turn_blocking(console.client(), before, revision, left_s)
+            key_requests.wait_for_turn_blocking(lease.client, before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
             if api_client.code_of(error) not in errors.RECOVERABLE:
                 raise
+            if (left_s := lease.client.deadline - console.clock.monotonic()) <= 0:
+                raise errors.TimedOutError(f"gave up waiting for the lock {key}", hint=error.message) from error
             console.progress(f"{error.message}; retrying")
-            console.sleep(kv_requests.AGAIN_S)
+            console.sleep(min(kv_requests.AGAIN_S, left_s))
         lease.renew()
         if console.clock.monotonic() >= lease.until:
             raise LostError("the lock's lease has expired")

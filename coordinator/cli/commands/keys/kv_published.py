@@ -1,6 +1,7 @@
 """The options of `tiercast kv` for published keys: `--local` for reads and watches, and `--wait` for writes."""
 
 import functools
+import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -151,9 +152,9 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
     return [*(event for key, event in current.items() if known.get(key) != event.item), *deleted]
 
 
-def require_published(console: session.Session, key: str) -> None:
+def require_published(console: session.Session, key: str, timeout_s: float = math.inf) -> None:
     """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
-    key_requests.wait_for_delivery_blocking(console.client(), key, 1, 0.0, console.clock.monotonic)
+    key_requests.check_published(console.client(), key, timeout_s)
 
 
 def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:

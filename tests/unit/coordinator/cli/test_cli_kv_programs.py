@@ -147,6 +147,28 @@ def test_the_processes_that_a_command_started_are_stopped_with_it(cli, tmp_path,
     assert running == (False, not signalled)
 
 
+def test_a_release_is_repeated_until_it_succeeds_or_the_lease_expires(cli):
+    outage, ended = base.Problem("no_coordinator", "no coordinator responds"), kv.Ended(lease=7)
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(OWN,))}
+    cli.system.answers[Verb.KV_REVOKE] = [outage, outage, ended]
+    done = cli.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
+    assert (done.exit, "retrying" in done.stderr, "could not release" in done.stderr) == (0, True, False)
+    assert [verb for verb, _ in cli.system.requests].count(Verb.KV_REVOKE) == 3
+    cli.system.answers[Verb.KV_REVOKE] = outage
+    done = cli.run("kv", "lock", "job", "--", "true")
+    assert (done.exit, "could not release lease 7" in done.stderr) == (0, True)
+    assert 25 < sum(cli.clock.slept) < 35
+
+
+def test_the_timeout_of_a_lock_also_ends_the_wait_during_an_outage(cli):
+    outage = base.Problem("no_coordinator", "no coordinator responds")
+    cli.system.answers |= {Verb.KV_TXN: PUT} | dict.fromkeys((Verb.KV_GET, Verb.KV_KEEPALIVE, Verb.KV_REVOKE), outage)
+    done = cli.run("kv", "lock", "job", "--timeout", "3s", "--", "true")
+    assert (done.exit, "could not release" in done.stderr) == (6, True)
+    assert cli.clock.now < 4
+    assert all(ask.limit_s < 4 for ask in cli.system.asks)
+
+
 def test_a_lock_whose_key_is_refused_leaves_no_lease(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_TXN] = base.Problem("not_allowed", "this token may not write that key")
     assert cli.run("kv", "lock", "job", "--", "true").exit == 9
