@@ -40,6 +40,10 @@ class CommandHelpEntry(msgspec.Struct, frozen=True):
 
 _COMMANDS = "coordinator.cli.commands"
 COMMANDS: dict[str, CommandHelpEntry] = {
+    "dev": CommandHelpEntry("keys", "coordinator.runtime.dev.command:dev", "Run a server for development and tests"),
+    "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
+    "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
+    "python": CommandHelpEntry("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
     "status": CommandHelpEntry(
         "daily", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
     ),
@@ -149,9 +153,6 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "sso": CommandHelpEntry("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
     "secret": CommandHelpEntry("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
     "domains": CommandHelpEntry("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
-    "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
-    "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
-    "python": CommandHelpEntry("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
     "demo": CommandHelpEntry("try", "", "Run a demonstration with two sites on this machine"),
     "bench": CommandHelpEntry("try", "", "Run benchmarks against other systems"),
     "version": CommandHelpEntry("try", f"{_COMMANDS}.about:version", "Print the version"),
@@ -168,18 +169,18 @@ FIRST_RELEASE = frozenset({
 COMMON = frozenset({
     "status", "describe", "logs", "events", "plan", "apply", "rollback", "artifact", "restart", "jobs", "run", "exec",
     "web", "sites", "servers", "history", "example", "rollout", "switchover", "server", "backup", "upgrade", "login",
-    "secret", "kv", "demo",
+    "secret", "kv", "demo", "dev",
 })  # fmt: skip
 """The commands that `tiercast --help` lists, besides those of other packages. `--help-all` lists every command."""
 ALIASES = {"unfreeze": "thaw", "user": "admin", "join-token": "token"}
 SECTIONS = {
+    "keys": "Start a server and use keys",
     "daily": "Daily commands",
     "look": "Inspect the system",
     "document": "Write the configuration",
     "undo": "Control changes",
     "server": "Manage servers",
     "people": "Manage access",
-    "keys": "Share data with your own programs",
     "try": "Other commands",
     "more": "Commands from other packages",
 }
@@ -317,7 +318,8 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     help="Print the version and exit.",
 )
 def root() -> None:
-    """Apply one configuration document to every site, server and program, and see which revision each of them runs.
+    """Coordinate programs with keys, watches and locks, and apply one configuration document to every site, server
+    and program.
 
     Run `tiercast COMMAND --help` for the options of a command.
     """

@@ -4,7 +4,7 @@ import pathlib
 from collections.abc import Mapping
 
 from coordinator import errors
-from coordinator.host import contexts, pem, settings
+from coordinator.host import contexts, dev_servers, pem, settings
 from coordinator.support import redaction
 
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
@@ -15,7 +15,7 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     context or CA certificate is missing.
 
     The arguments take precedence over the environment variables, and the variables take precedence over the
-    context called `name`.
+    context called `name`. Without any context, a running `tiercast dev` is used.
     """
     server = server or settings.variable(environment, SERVER)
     is_complete = server and CA in environment and not name
@@ -34,6 +34,8 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     name = name or known.current
     if name in known.contexts:
         return known.contexts[name]
+    if not (known.contexts or name or server) and (found := dev_servers.find(place)):
+        return found
     if not known.contexts and server:
         raise errors.UsageError(
             f"no CA certificate is configured for {server}",
@@ -46,8 +48,8 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
         raise errors.UsageError(
             f"no system is configured: there is no context in {place}",
             hint=(
-                "run `tiercast server init`, or copy the contexts file from the machine on which the "
-                "system was initialised"
+                "run `tiercast dev` to try Tiercast, run `tiercast server init` to create a system, or copy the "
+                "contexts file from the machine on which the system was initialised"
             ),
         )
     raise errors.UsageError(

@@ -132,16 +132,23 @@ killed.
 """
 
 
-def start(
+def start(  # noqa: PLR0913 one parameter per option
     directory: str | None,
     *,
-    identity: str | None,
-    places: Sequence[str],
-    local_address: str | None,
-    proxy: str | None,
-    stop_nodes: bool,
+    identity: str | None = None,
+    places: Sequence[str] = (),
+    local_address: str | None = None,
+    proxy: str | None = None,
+    stop_nodes: bool = False,
+    for_development: bool = False,
 ) -> int:
-    """Store what the options of `server run` change in the server's directory, and then continue with `run`."""
+    """Store what the options of `server run` change in the server's directory, and then continue with `run`.
+
+    The agent of `tiercast dev` first waits for a byte on standard input, which says that the directory is ready. It
+    does not open its fixed port, so that several such servers can run on one address.
+    """
+    if for_development and not os.read(0, 1):
+        return 0
     given = settings.read(os.environ, {"dir": directory})
     layout = settings.ServerDirectoryLayout(given.dir)
     if identity is not None:
@@ -150,7 +157,9 @@ def start(
         save_parent_addresses(layout, tuple(places))
     if proxy is not None:
         save_proxy_setting(layout, proxy)
-    return run(layout, local_address, given.log_level, stop_nodes=stop_nodes)
+    return run(
+        layout, local_address, given.log_level, stop_nodes=stop_nodes or for_development, listens=not for_development
+    )
 
 
 def run(
@@ -159,6 +168,7 @@ def run(
     log_level: str,
     *,
     stop_nodes: bool = False,
+    listens: bool = True,
 ) -> int:
     """Run the server agent until it is stopped, and return the exit code.
 
@@ -190,12 +200,12 @@ def run(
         with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout):
             node_folder.remove_program_links(layout.nodes)
             return _run_retrying_on_shortage(
-                layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS
+                layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS, listens=listens
             )
 
 
 def _run_retrying_on_shortage(
-    layout: settings.ServerDirectoryLayout, local_address: str | None, *, stop_nodes: bool
+    layout: settings.ServerDirectoryLayout, local_address: str | None, *, stop_nodes: bool, listens: bool
 ) -> int:
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
@@ -206,7 +216,7 @@ def _run_retrying_on_shortage(
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:
         try:
-            agent_setup = load_agent_env(layout, local_address)
+            agent_setup = msgspec.structs.replace(load_agent_env(layout, local_address), listens=listens)
             _warn_if_clock_behind(agent_setup)
             event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager, switching.set))
         except (OSError, BaseExceptionGroup) as problem:

@@ -33,12 +33,12 @@ _PROCESS_NAME = pathlib.Path("/proc/self/comm")
 _STREAMS = (0, 1, 2)
 
 
-def restart(directory: pathlib.Path, options: Mapping[str, object]) -> None:
+def restart(directory: pathlib.Path, options: Mapping[str, object], *, is_plain: bool = False) -> None:
     """Replace this process with a fresh interpreter that passes `options` to `run_server.start`. Return if that is not
-    possible.
+    possible. `is_plain` says that the command line sets up nothing that a fresh interpreter would lose.
     """
     with contextlib.suppress(OSError):
-        if not _can_reexec():
+        if not ((is_plain or _is_plain_command()) and _can_reexec()):
             return
         name = os.fsdecode(_PROCESS_NAME.read_bytes().removesuffix(b"\n"))
         with os.fdopen(syscalls.memfd_create(COMMAND), "w", encoding="ascii") as file:
@@ -52,12 +52,14 @@ def restart(directory: pathlib.Path, options: Mapping[str, object]) -> None:
                 signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
 
+def _is_plain_command() -> bool:
+    return sys.orig_argv[1:] in (sys.argv, ["-P", *sys.argv]) and pathlib.Path(sys.argv[0]).name == "tiercast"
+
+
 def _can_reexec() -> bool:
-    """Return whether this is the plain `tiercast` command, with nothing that a fresh interpreter would lose."""
+    """Return whether this process has nothing that a fresh interpreter would lose."""
     return (
-        sys.orig_argv[1:] in (sys.argv, ["-P", *sys.argv])
-        and pathlib.Path(sys.argv[0]).name == "tiercast"
-        and sys.getfilesystemencoding() == "utf-8"
+        sys.getfilesystemencoding() == "utf-8"
         and not any(map(_NOT_RESTORABLE.match, os.environ))
         and all(map(os.get_inheritable, _STREAMS))
         and process_title.is_replaceable()

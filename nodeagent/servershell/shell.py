@@ -98,6 +98,8 @@ class AgentEnv(msgspec.Struct, frozen=True):
     """Starts the worker processes. If it is None, the launcher starts them directly."""
     versions: installation.Installation | None = None
     """The installed versions, or None if the server cannot upgrade itself."""
+    listens: bool = True
+    """Whether the agent accepts connections from other servers."""
 
 
 def open_cache(layout: settings.ServerDirectoryLayout) -> ledger.ConfigCache:
@@ -495,7 +497,7 @@ class ServerShell:
 
     def _addresses(self) -> tuple[str, ...]:
         own = self.machine.admission
-        return () if own is None else listeners.addresses(self.machine.expanded, own.name)
+        return () if own is None or not self._env.listens else listeners.addresses(self.machine.expanded, own.name)
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         return await self.driver.listen(address, limits.PORT_SHELL, self._streams)

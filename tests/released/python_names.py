@@ -20,7 +20,7 @@ from tests.released import releases, signatures
 from tests.support import released_program
 
 RETIRED = releases.HERE / "retired.json"
-PUBLIC_MODULES = ("tiercast", "tiercast.aio", "coordinator.role", "nodeagent.testing")
+PUBLIC_MODULES = ("tiercast", "tiercast.aio", "tiercast.testing", "coordinator.role", "nodeagent.testing")
 HOW_TO_KEEP = (
     "Keep a renamed or moved class or function importable: add a line to coordinator/_former/names.txt. "
     "If its successor takes other arguments, name a function there that accepts the released ones. "

@@ -4,6 +4,7 @@ from tests.support import manual
 
 TESTS = {
     "how-to/coordinate.md": "test_kv_render.py",
+    "how-to/develop.md": "test_dev.py",
     "how-to/role-type.md": "test_roles_page.py",
     "how-to/service-discovery.md": "test_services.py",
     "reference/etcd.md": "test_etcd_api_programs.py",

@@ -21,6 +21,7 @@ from coordinator.trust import authority, tokens
 
 CLUSTER_BYTES = 8
 SERVER_ID_BYTES = 8
+PORTS = (limits.PORT_SHELL, limits.PORT_MIC, limits.PORT_WS)
 check_unused = staging.require_empty_directory  # kept because programs may import it by this name
 
 
@@ -32,6 +33,8 @@ class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     site: str
     master_domain: str
     fqdn: str
+    ports: tuple[int, ...] = PORTS
+    """The ports that must be free."""
 
 
 class BootstrapResult(msgspec.Struct, frozen=True):
@@ -60,7 +63,7 @@ def initialise(
     """
     layout.check()
     staging.require_empty_directory(layout.root)
-    check_address_and_ports(wanted.address)
+    check_address_and_ports(wanted.address, wanted.ports)
     with staging.stage_files(layout.root) as root:
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
@@ -99,9 +102,9 @@ def basic_document(wanted: FirstServerOptions) -> model.Document:
     )
 
 
-def check_address_and_ports(address: str) -> None:
+def check_address_and_ports(address: str, ports: tuple[int, ...] = PORTS) -> None:
     """Raise `UsageError` if the address is not local, or `InUseError` if one of the required ports is in use."""
-    for port in (limits.PORT_SHELL, limits.PORT_MIC, limits.PORT_WS):
+    for port in ports:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -30,6 +30,8 @@ from coordinator.store.backends.raft.disk import journal, snapshot
 from coordinator.trust import authority, certificates, sealing, signing
 
 ROLLOUT_BYTES = 3
+OLD_STORE = "store.before-"
+"""The prefix of the directory to which the old store is moved."""
 
 
 def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access.Access | None = None) -> str:
@@ -78,7 +80,7 @@ def _move_raft_files_aside(env: handover.StoreEnv) -> str:
     """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
     if not env.layout.store.exists():
         return ""
-    aside = env.layout.root / f"store.before-{env.random.token(membership.TOKEN_BYTES)}"
+    aside = env.layout.root / f"{OLD_STORE}{env.random.token(membership.TOKEN_BYTES)}"
     with files.lock_directory(env.layout.store) as store_files:
         has_journal = journal.exists(store_files)
         member_setup.rename_durably(env.layout.store, aside)
@@ -178,7 +180,9 @@ def _sign_in_new_generation(
         revision=version.revision,
         digest=model.digest(result.body),
         size_bytes=len(result.body),
-        message=f"{message}; {result.server} moved to {result.address}" if result.has_new_address else message,
+        message=f"{message}; {result.server} moved to {result.address or 'other ports'}"
+        if result.has_new_address
+        else message,
         issued=wall,
     )
     target = objects.Target(

@@ -96,6 +96,8 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     running: Mapping[names.ServerName, RunningConfig] = {}
     refusals: tuple[str, ...] = ()
     """The servers that connected and were denied, each with the reason."""
+    replacement: bytes = b""
+    """The document to adopt instead of the chosen one, because the server must listen on other ports."""
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
@@ -111,6 +113,8 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     @functools.cached_property
     def body(self) -> bytes:
         """Return the document that the recovered store will have. It has the address of this machine."""
+        if self.replacement:
+            return self.replacement
         assert self.best.body is not None
         document = model.decode(self.best.body)
         moved = (

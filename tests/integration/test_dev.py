@@ -1,0 +1,212 @@
+"""`tiercast dev` and `tiercast.testing`, as docs/how-to/develop.md describes them."""
+
+import contextlib
+import os
+import pathlib
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+
+import pytest
+
+from bench.demo import cleanup
+from tests.support import installation, manual
+from tests.support.conditions import until
+
+pytestmark = pytest.mark.system
+START_S = 180
+
+
+class User:
+    """A user with no contexts, whose TMPDIR is too long for Unix sockets."""
+
+    def __init__(self, root):
+        self.root, self.config, self.temporary = root, root / "config", root / ("t" * 110)
+        self.config.mkdir()
+        self.temporary.mkdir()
+        self.command = [str(installation.command())]
+        self.environment = {
+            "XDG_CONFIG_HOME": str(self.config),
+            "TMPDIR": str(self.temporary),
+            "PATH": os.environ["PATH"],
+        }
+        self.started = []
+
+    def run(self, *words, **variables):
+        argv, environment = [*self.command, *words], self.environment | variables
+        return subprocess.run(argv, env=environment, cwd=self.root, capture_output=True, text=True, check=False)
+
+    def start(self, *words, prefix=(), **options):
+        """Start `tiercast dev`, and return its process and its output up to a line that starts with `Ctrl-C`."""
+        process = subprocess.Popen(
+            [*prefix, *self.command, "dev", *words],
+            env=self.environment,
+            cwd=self.root,
+            stdout=subprocess.PIPE,
+            text=True,
+            **({"process_group": 0} | options),
+        )
+        self.started.append(process)
+        text = ""
+        while "Ctrl-C" not in text:
+            text += process.stdout.readline() or pytest.fail(f"`tiercast dev` has exited: {text}")
+        return process, text
+
+    def processes(self):
+        """Return the processes that work for this user. The server's own have their directory in the root."""
+        return cleanup.belonging(self.root)
+
+    def files(self):
+        return [*self.temporary.iterdir(), *(path for path in self.config.rglob("*") if not path.is_dir())]
+
+
+def exported(text):
+    return dict(shlex.split(line)[1].split("=", 1) for line in text.splitlines() if line.startswith("export "))
+
+
+@pytest.fixture
+def user():
+    with tempfile.TemporaryDirectory() as root:
+        one = User(pathlib.Path(root))
+        try:
+            yield one
+        finally:
+            for process in one.started:
+                with process:
+                    process.kill()
+            cleanup.sweep(one.root)
+
+
+@pytest.mark.etcd
+@pytest.mark.root
+def test_a_user_without_root_starts_a_server_uses_it_from_another_terminal_and_presses_ctrl_c(user):
+    # The capability only lets the user read the installation, wherever the checkout is.
+    reads = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
+    user.command[:0] = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", *reads]
+    for folder in (user.root, user.config, user.temporary):
+        os.chown(folder, 65534, 65534)
+    keyboard, terminal = os.openpty()
+    process, text = user.start(prefix=("setsid", "--ctty"), stdin=terminal, process_group=None)
+    variables = exported(text)
+    assert text.startswith("ready")
+    assert re.search(rf"{variables['TIERCAST_SERVER']}/#login=\S+", text)
+
+    assert user.run("kv", "put", "greeting", "hello").returncode == 0
+    assert (
+        user.run("python", "-c", "import tiercast; print(tiercast.Client().get('greeting').text)").stdout == "hello\n"
+    )
+    assert (
+        subprocess.check_output(["etcdctl", "get", "greeting"], env=variables | user.environment)
+        == b"greeting\nhello\n"
+    )
+    until(lambda: user.run("status", "--exit-code").returncode == 0, "the system converges")
+
+    second = user.run(
+        "dev",
+        "--",
+        "sh",
+        "-c",
+        '"$0" kv get greeting; echo "$ETCDCTL_USER"; exit 7',
+        user.command[-1],
+        ETCDCTL_USER="real",
+    )
+    assert (second.returncode, second.stdout) == (7, "\n")
+    assert "greeting" in second.stderr
+    assert "tca_" not in second.stderr
+
+    directory = pathlib.Path(variables["TIERCAST_DIR"])
+    visible = [
+        *directory.parent.rglob("*.log"),
+        *(pathlib.Path(f"/proc/{one.pid}/cmdline") for one in user.processes()),
+    ]
+    assert len(visible) > 6
+    assert not [path for path in visible if variables["TIERCAST_TOKEN"].encode() in path.read_bytes()]
+
+    os.write(keyboard, b"\x03")
+    assert process.wait(START_S) == 0
+    link_folder = directory.parents[1]
+    assert (user.processes(), cleanup.belonging(link_folder), user.files(), link_folder.exists()) == ([], [], [], False)
+    assert "no system is configured" in user.run("kv", "get", "greeting").stderr
+    os.close(keyboard)
+    os.close(terminal)
+
+
+def test_a_directory_keeps_its_keys_through_a_kill_taken_ports_and_a_revoked_token(user):
+    script = '"$0" kv put kept yes; sleep 1000 & env | sed "s/^/export /" | grep -E "TIERCAST|ETCD"; echo Ctrl-C; wait'
+    process, text = user.start("--dir", "data", "--", "sh", "-c", script, *user.command)
+    first = exported(text)
+    refused = user.run("dev", "--dir", "data")
+    assert (refused.returncode, str(process.pid) in refused.stderr) == (10, True)
+    process.kill()
+    until(lambda: not user.processes(), "nothing stays running", START_S)
+    assert user.files() == []
+
+    process, text = user.start("--dir", "data")
+    assert exported(text) == first
+    assert user.run("kv", "put", "last", "write").returncode == 0
+    ports = re.findall(r":(\d+)$", text, re.MULTILINE)
+    ports.append(user.run("python", "-c", PRINT_COORDINATOR_PORT).stdout)
+    cleanup.sweep(user.root)  # a power cut, which leaves the file for discovery
+    assert "no system is configured" in user.run("kv", "get", "kept").stderr
+
+    with contextlib.ExitStack() as taken:
+        for port in set(map(int, ports)):
+            taken.enter_context(socket.create_server(("127.0.0.1", port)))
+        process, text = user.start("--dir", "data")
+        moved = exported(text)
+        assert moved["TIERCAST_SERVER"] != first["TIERCAST_SERVER"]
+        assert moved["TIERCAST_TOKEN"] == first["TIERCAST_TOKEN"]
+        assert [user.run("kv", "get", key).stdout for key in ("kept", "last")] == ["yes\n", "write\n"]
+        until(lambda: user.run("status", "--exit-code").returncode == 0, "the system converges")
+        assert user.run("admin", "token", "revoke", moved["TIERCAST_TOKEN"].split("_")[1]).returncode == 0
+        process.terminate()
+        assert process.wait(START_S) == 0
+
+    script = "trap '\"$0\" kv get kept; exit 3' TERM; echo Ctrl-C; sleep 1000 & wait"
+    process, _ = user.start("--dir", "data", "--", "sh", "-c", script, *user.command)
+    process.terminate()
+    assert (process.stdout.read(), process.wait(START_S)) == ("yes\n", 3)
+    assert (user.processes(), user.files()) == ([], [])
+
+
+PRINT_COORDINATOR_PORT = """
+import tiercast
+from coordinator.client import api_client
+from coordinator.apitypes import kv
+print(tiercast.Client()._api.call(api_client.Ask(path="/api/admin/v1/kv/endpoints")).as_(kv.Endpoints).endpoints[0].port)
+"""
+
+
+def test_a_directory_with_other_content_is_rejected_and_left_alone(user):
+    (user.root / "data" / "identity").mkdir(parents=True)
+    assert user.run("dev", "--dir", "data").returncode == 10
+    assert [path.name for path in (user.root / "data").iterdir()] == ["identity"]
+
+
+def test_the_test_suite_of_the_manual_passes_although_the_user_has_another_system(user):
+    (example,) = manual.python_examples("how-to/develop.md")
+    (user.root / "test_example.py").write_text(example)
+    other = {"TIERCAST_SERVER": "https://127.0.0.1:1", "TIERCAST_TOKEN": "other", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    argv = [sys.executable, "-m", "pytest", "-W", "error", "test_example.py"]
+    done = subprocess.run(
+        argv, env=user.environment | other, cwd=user.root, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout
+    assert (user.processes(), user.files()) == ([], [])
+
+
+def test_the_server_of_a_test_suite_is_not_discovered_and_stops_when_the_suite_is_killed(user):
+    program = "import tiercast.testing\nwith tiercast.testing.server():\n print(flush=True); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(
+        [installation.python(), "-c", program], env=user.environment, cwd=user.root, **pipes
+    ) as suite:
+        assert suite.stdout.readline() == b"\n"
+        assert "no system is configured" in user.run("kv", "get", "greeting").stderr
+        suite.send_signal(signal.SIGKILL)
+    until(lambda: not user.processes(), "nothing stays running", START_S)
+    assert user.files() == []
