@@ -166,8 +166,7 @@ def table(name: str) -> str:
             fields_by_text[f"{_value(reported)}{needed} | {reported['description']}"].append(f"`{field}`")
     description = part["description"]
     if flat := FLAT.get(name):
-        page = "" if flat in FLAT else "document-fields.md"
-        description += f" It also has the fields of [{flat}]({page}#{flat.lower()})."
+        description += f" It also has the fields of [{flat}](#{flat.lower()})."
     rows = [f"### {name}\n", description + "\n", "| Field | Value | Description |", "| --- | --- | --- |"]
     rows += [f"| {', '.join(fields)} | {text} |" for text, fields in fields_by_text.items()]
     return "\n" + "\n".join(rows) + "\n"
