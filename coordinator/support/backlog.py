@@ -6,7 +6,7 @@ from typing import Annotated
 import msgspec
 
 from coordinator import limits
-from coordinator.support import measurements, units, wording
+from coordinator.support import measurements, metric_catalogue, units, wording
 
 OUTBOXES = 4 * limits.UPWARD_PREFIXES  # a server also keeps the outboxes of earlier documents
 UNKNOWN = "is offline, and may hold undelivered entries in its outbox"
@@ -56,15 +56,10 @@ def metric_families(
     backlogs: Sequence[tuple[Mapping[str, str], Backlog]],
     prefix: str = "",
     kind: str = "backlog",
-    state: str = "have not reached the store",
 ) -> Iterator[measurements.Family]:
     """Yield the metrics of backlogs. Each backlog is given with the labels that identify it."""
-    for unit, field, text in (
-        ("entries", "entries", f"Number of outbox entries that {state}"),
-        ("bytes", "size_bytes", f"Size of the outbox entries that {state}"),
-        ("age_seconds", "age_s", f"Age of the oldest of the outbox entries that {state}"),
-    ):
+    for unit, field in (("entries", "entries"), ("bytes", "size_bytes"), ("age_seconds", "age_s")):
         if backlogs:
-            yield measurements.labelled_values(
-                f"{prefix}outbox_{kind}_{unit}", text, [(key, getattr(one, field)) for key, one in backlogs]
+            yield metric_catalogue.labelled(
+                f"{prefix}outbox_{kind}_{unit}", [(key, getattr(one, field)) for key, one in backlogs]
             )

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator.support import backlog, measurements, units
+from coordinator.support import backlog, measurements, metric_catalogue, units
 
 DISKS, PROGRAMS = 16, 200  # in one report
 TEXT_CHARACTERS = 200
@@ -112,40 +112,31 @@ class Reading(Facts, frozen=True):
 
 def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[measurements.Family]:
     """Yield the metrics of machines. Each machine is given with the labels that identify it."""
-    labelled = measurements.labelled_values
-    yield labelled(
-        "machine_info",
-        "The machine's operating system",
-        [({**labels, "os": one.os, "kernel": one.kernel}, 1) for labels, one in machines],
+    yield metric_catalogue.labelled(
+        "machine_info", [({**labels, "os": one.os, "kernel": one.kernel}, 1) for labels, one in machines]
     )
-    for name, field, text in (
-        ("machine_uptime_seconds", "uptime_s", "Time since the machine started"),
-        ("machine_cpus", "cpus", "Number of processors"),
-        ("machine_memory_bytes", "memory_bytes", "The machine's memory"),
-        ("machine_memory_available_bytes", "memory_available_bytes", "Memory that programs can still use"),
-        ("machine_clock_offset_seconds", "clock_offset_s", "How far the clock is ahead of the coordinator's"),
-        ("machine_facts_age_seconds", "age_s", "Time since the machine's metrics were measured"),
+    for name, field in (
+        ("machine_uptime_seconds", "uptime_s"),
+        ("machine_cpus", "cpus"),
+        ("machine_memory_bytes", "memory_bytes"),
+        ("machine_memory_available_bytes", "memory_available_bytes"),
+        ("machine_clock_offset_seconds", "clock_offset_s"),
+        ("machine_facts_age_seconds", "age_s"),
     ):
         if values := [(labels, getattr(one, field)) for labels, one in machines if hasattr(one, field)]:
-            yield labelled(name, text, values)
+            yield metric_catalogue.labelled(name, values)
     yield from backlog.metric_families([(labels, one.outbox) for labels, one in machines if one.outbox is not None])
     loads = [
         ({**labels, "minutes": minutes}, load)
         for labels, one in machines
         for minutes, load in zip(("1", "5", "15"), one.load, strict=True)
     ]
-    yield labelled("machine_load", "The load average", loads)
+    yield metric_catalogue.labelled("machine_load", loads)
     disks = [({**labels, "mount": disk.mount}, disk) for labels, one in machines for disk in one.disks]
-    yield labelled("machine_disk_size_bytes", "Size of a file system", [(key, one.size_bytes) for key, one in disks])
-    yield labelled(
-        "machine_disk_free_bytes",
-        "Free space of a file system",
-        [(key, one.free_bytes) for key, one in disks],
-    )
+    yield metric_catalogue.labelled("machine_disk_size_bytes", [(key, one.size_bytes) for key, one in disks])
+    yield metric_catalogue.labelled("machine_disk_free_bytes", [(key, one.free_bytes) for key, one in disks])
     uses = [({**labels, "role": role}, use) for labels, one in machines for role, use in one.programs.items()]
-    yield labelled(
-        "role_cpu_seconds_total",
-        "Processor time of a running program, including its earlier runs",
-        [(key, one.earlier_cpu_s + one.cpu_s) for key, one in uses],
+    yield metric_catalogue.labelled(
+        "role_cpu_seconds_total", [(key, one.earlier_cpu_s + one.cpu_s) for key, one in uses]
     )
-    yield labelled("role_memory_bytes", "Memory of a running program", [(key, one.memory_bytes) for key, one in uses])
+    yield metric_catalogue.labelled("role_memory_bytes", [(key, one.memory_bytes) for key, one in uses])

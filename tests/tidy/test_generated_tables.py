@@ -1,8 +1,10 @@
-"""The manual's tables of error codes, API endpoints and protocol operations match the code.
+"""The manual's generated tables match the code.
 
 To update the tables after a change, run `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_generated_tables.py`.
 """
 
+import ast
+import functools
 import os
 import re
 
@@ -13,7 +15,8 @@ from coordinator.api.responses import statuses
 from coordinator.apitypes import routes
 from coordinator.cli import exits
 from coordinator.propagation import operations
-from tests.tidy import tree
+from coordinator.support import metric_catalogue
+from tests.tidy import table_links, tree
 
 DOCS = tree.ROOT / "docs"
 OPERATIONS_PAGE = "design/protocol-operations.md"
@@ -81,7 +84,27 @@ def protocol_operations():
     return table(("Operation", "Accepted from", "Handled by", "Signed", "Since protocol", "Purpose"), rows)
 
 
+def with_link(text, link):
+    """Return a description as a sentence, followed by the link to its details if there is one."""
+    sentence = text if text.endswith(".") else f"{text}."
+    return f"{sentence} See the [details]({link})." if link else sentence
+
+
+def metrics(group):
+    rows = [
+        (
+            f"`{name}`",
+            ", ".join(f"`{label}`" for label in metric.labels),
+            with_link(metric.help, table_links.METRICS.get(name)),
+        )
+        for name, metric in group.items()
+    ]
+    return table(("Metric", "Labels", "Description"), rows)
+
+
+METRIC_GROUPS = (metric_catalogue.SYSTEM, metric_catalogue.WEB_ROLE, metric_catalogue.SERVER, metric_catalogue.MACHINE)
 TABLES = {
+    "reference/metrics.md": [functools.partial(metrics, group) for group in METRIC_GROUPS],
     "reference/errors.md": [error_codes],
     "reference/api-endpoints.md": [coordinator_endpoints, web_role_endpoints],
     OPERATIONS_PAGE: [protocol_operations],
@@ -109,3 +132,17 @@ def test_the_table_of_error_codes_has_every_code():
     classes = [value for value in vars(errors).values() if isinstance(value, type)]
     codes = {one.code for one in classes if issubclass(one, errors.TiercastError)} | exits.BY_CODE.keys()
     assert codes <= statuses.BY_CODE.keys()
+
+
+def test_every_metric_that_the_code_names_is_in_the_catalogue():
+    """Some metrics exist only in rare states, in which a wrong name would make the whole scrape fail."""
+    nodes = (node for path in tree.python_files("coordinator", "nodeagent") for node in tree.nodes(path))
+    calls = (node for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute))
+    uses = {
+        (call.func.attr, call.args[0].value)
+        for call in calls
+        if getattr(call.func.value, "id", "") == "metric_catalogue" and isinstance(call.args[0], ast.Constant)
+    }
+    assert {name for _, name in uses} | table_links.METRICS.keys() <= metric_catalogue.ALL.keys()
+    assert {len(metric_catalogue.ALL[name].labels) for function, name in uses if function == "by_label"} == {1}
+    assert {len(metric_catalogue.ALL[name].labels) for function, name in uses if function == "value"} == {0}

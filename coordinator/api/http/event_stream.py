@@ -26,6 +26,7 @@ from aiohttp import web
 from coordinator import effects, errors
 from coordinator.apitypes import views
 from coordinator.host import metrics
+from coordinator.support import metric_catalogue
 
 VIEWERS = 600
 RING = 1_024
@@ -113,7 +114,7 @@ class EventStreamHub:
         """The number of requests so far that may have revoked a token. When it increases, every client's token is
         checked again.
         """
-        self._gauge = meters.gauge("http_event_viewers", "Clients connected to the event stream")
+        self._gauge = meters.gauge(*metric_catalogue.definition("http_event_viewers"))
 
     async def serve(self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]) -> web.StreamResponse:
         """Stream events to one client until it disconnects. Raises `BusyError` if there are too many clients, and

@@ -16,7 +16,7 @@ from coordinator.api.requests import parameters, selectors
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, views
 from coordinator.host import metrics
-from coordinator.support import measurements
+from coordinator.support import measurements, metric_catalogue
 
 _ROUTE = routes.BY_VERB[base.Verb.METRICS]
 _LIST = routes.BY_VERB[base.Verb.SERVERS]
@@ -31,7 +31,7 @@ class MetricsEndpoint:
     def __init__(self, upward: forwarding.Forwarder, meters: metrics.Metrics) -> None:
         self._upward = upward
         self._meters = meters
-        waiting = meters.gauge("http_waiting_requests", "Pending long-polling requests")
+        waiting = meters.gauge(*metric_catalogue.definition("http_waiting_requests"))
         waiting.set_function(lambda: upward.waiting)
 
     async def respond(self, request: web.Request, request_id: str) -> web.Response:
@@ -54,9 +54,7 @@ class MetricsEndpoint:
         except errors.TiercastError as problem:
             if problem.code in _REFUSED:
                 raise
-        up = measurements.value(
-            "system_up", "Whether the coordinator responded with the system metrics", bool(families)
-        )
+        up = metric_catalogue.value("system_up", bool(families))
         return _metrics_response(self._meters.text() + metrics.text((up, *families)))
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:

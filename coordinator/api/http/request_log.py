@@ -6,7 +6,7 @@ import logging
 from aiohttp import http_exceptions, web
 
 from coordinator.host import logs, metrics
-from coordinator.support import connection_errors
+from coordinator.support import connection_errors, metric_catalogue
 
 _LOG = logs.Log("api")
 
@@ -45,8 +45,8 @@ class RequestRecorder:
 
     def __init__(self, meters: metrics.Metrics) -> None:
         self.meters = meters
-        requests = meters.counter("http_requests_total", "HTTP requests answered", ("method", "path", "status"))
-        seconds = meters.histogram("http_request_seconds", "Time taken to respond", ("path",), buckets=_SECONDS)
+        requests = meters.counter(*metric_catalogue.definition("http_requests_total"))
+        seconds = meters.histogram(*metric_catalogue.definition("http_request_seconds"), buckets=_SECONDS)
         self._requests, self._seconds = functools.cache(requests.labels), functools.cache(seconds.labels)
 
     def record_response(

@@ -32,7 +32,7 @@ from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, sso, views
 from coordinator.host import compatibility, descriptors, metrics
-from coordinator.support import connection_errors, trace_context
+from coordinator.support import connection_errors, metric_catalogue, trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
 LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the client can read the answer
@@ -88,8 +88,8 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     long_polls = max(allowed - connections.CONNECTIONS, allowed // 2)
     clients = connections.ClientConnections(long_polls=long_polls)
     forwarder = forwarding.Forwarder(upstream, clock, answer_cache.ResponseCache(own), long_polls)
-    meters.gauge("http_long_polls", "Pending long polls").set_function(lambda: forwarder.waiting)
-    meters.gauge("http_long_polls_limit", "Limit of long polls").set_function(lambda: forwarder.capacity)
+    meters.gauge(*metric_catalogue.definition("http_long_polls")).set_function(lambda: forwarder.waiting)
+    meters.gauge(*metric_catalogue.definition("http_long_polls_limit")).set_function(lambda: forwarder.capacity)
     front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients)
     app = web.Application(middlewares=[front.request_middleware], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.CLIENT_CONNECTIONS], app[FORWARDER] = clients, forwarder

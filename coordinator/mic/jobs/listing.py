@@ -11,7 +11,7 @@ from coordinator.mic.jobs import history, servers
 from coordinator.mic.programs import describe, role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
-from coordinator.support import job_messages, measurements
+from coordinator.support import job_messages, measurements, metric_catalogue
 
 PAGE = 1_000
 REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
@@ -124,18 +124,10 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         )
         for job, status in reported.items()
     ]
-    yield measurements.labelled_values(
-        "job_last_success_timestamp_seconds",
-        "When a scheduled job last succeeded; 0 if it never has",
-        [(labels, status.last_success) for labels, status in known],
+    yield metric_catalogue.labelled(
+        "job_last_success_timestamp_seconds", [(labels, status.last_success) for labels, status in known]
     )
-    yield measurements.labelled_values(
-        "job_next_run_timestamp_seconds",
-        "When a scheduled job is due next, as its server last reported",
-        [(labels, status.next_run) for labels, status in known if status.next_run],
+    yield metric_catalogue.labelled(
+        "job_next_run_timestamp_seconds", [(labels, status.next_run) for labels, status in known if status.next_run]
     )
-    yield measurements.labelled_values(
-        "job_failed",
-        "Whether the last run of a scheduled job did not succeed",
-        [(labels, status.has_failed) for labels, status in known],
-    )
+    yield metric_catalogue.labelled("job_failed", [(labels, status.has_failed) for labels, status in known])

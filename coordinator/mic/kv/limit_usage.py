@@ -13,7 +13,7 @@ from coordinator.mic.keyspace import server_keys
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
 from coordinator.propagation.outbox import receiving
-from coordinator.support import measurements
+from coordinator.support import measurements, metric_catalogue
 
 WARNING_RATIO = 0.9
 
@@ -114,8 +114,5 @@ def metrics(usages: Iterable[Usage]) -> Iterator[measurements.Family]:
     for scope, resources in by_scope.items():
         amounts = {name: usage.amount for name, usage in resources.items()}
         allowed = {name: usage.limit for name, usage in resources.items()}
-        for suffix, text, numbers in (
-            ("usage", f"The most that {scope.subject} has of a resource", amounts),
-            ("limit", f"How much of a resource {scope.subject} may have", allowed),
-        ):
-            yield measurements.single_label_metric(f"{scope.metric}_{suffix}", text, "resource", numbers)
+        yield metric_catalogue.by_label(f"{scope.metric}_usage", amounts)
+        yield metric_catalogue.by_label(f"{scope.metric}_limit", allowed)

@@ -12,7 +12,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as kv_types
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
-from coordinator.support import measurements
+from coordinator.support import measurements, metric_catalogue
 
 BATCH_COST = 0.25  # of a streamed batch, relative to the response to a long poll
 
@@ -33,9 +33,8 @@ async def endpoints(
 
 
 def requests_metric(requests: Mapping[tuple[str, str], int]) -> measurements.Family:
-    return measurements.labelled_values(
+    return metric_catalogue.labelled(
         "direct_requests_total",
-        "Requests answered on direct connections",
         (({"operation": verb, "code": code or "ok"}, count) for (verb, code), count in requests.items()),
     )
 

@@ -24,17 +24,12 @@ from coordinator.mic.state import failover, server_counts
 from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import conditions, group_states, machine_facts, measurements
+from coordinator.support import conditions, group_states, machine_facts, measurements, metric_catalogue
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
-_value, _values, _labelled = (
-    measurements.value,
-    measurements.single_label_metric,
-    measurements.labelled_values,
-)
 _LEVELS = {problems.CRITICAL: 2, problems.WARNING: 1}
 _ROLE_STATES = ("ready", "starting", "degraded", "failed", "unknown")
 ROLE_STATES_BY_WORD = {
@@ -121,24 +116,12 @@ async def _count(ctx: context.RequestContext) -> None:
 
 
 def _coordinator_metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    yield _values("mic_info", "The active coordinator", "program", {program.VERSION: 1})
-    yield _value(
-        "mic_term",
-        "The leadership term, which increases when another coordinator becomes active",
-        0 if ctx.leadership is None else ctx.leadership.term,
-    )
-    yield _value(
-        "mic_needs_recovery",
-        "Whether the coordinator rejects changes until the store is recovered",
-        bool(ctx.recovery),
-    )
+    yield metric_catalogue.by_label("mic_info", {program.VERSION: 1})
+    yield metric_catalogue.value("mic_term", 0 if ctx.leadership is None else ctx.leadership.term)
+    yield metric_catalogue.value("mic_needs_recovery", bool(ctx.recovery))
     backup_age_s = export.age_s(ctx)
-    yield _labelled(
-        "backup_age_seconds",
-        "The age of the last complete backup; there is no value before the first backup",
-        [] if backup_age_s is None else [({}, backup_age_s)],
-    )
-    yield _values("queue_length", "Number of requests waiting in the active coordinator", "queue", ctx.queues)
+    yield metric_catalogue.labelled("backup_age_seconds", [] if backup_age_s is None else [({}, backup_age_s)])
+    yield metric_catalogue.by_label("queue_length", ctx.queues)
 
 
 def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
@@ -146,7 +129,7 @@ def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.
     counts = Counter(observed.facts[server].sync for server in observed.targets)
     counts[convergence.Sync.PARKED] = len(unplaced.admissions(ctx))
     states: dict[str, float] = {str(sync): counts[sync] for sync in convergence.Sync}
-    yield _values("servers", "Number of servers by state, as in `tiercast status`", "state", states)
+    yield metric_catalogue.by_label("servers", states)
     targeted: dict[str, float] = {}
     ready: dict[str, float] = {}
     contact: dict[str, float] = {}
@@ -169,28 +152,20 @@ def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.
                 contact[site] = min(ages_s)
     for fact, words in conditions.WORDS.items():
         numbers: dict[str, float] = {word: everywhere[word] for word in words}
-        yield _values(f"servers_by_{fact}", f"Number of servers by {fact}", fact, numbers)
-    yield _values("site_servers_healthy", "Number of servers in a site that are online and healthy", "site", healthy)
-    yield _values("site_servers", "Number of servers in a site", "site", targeted)
-    yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
-    text = (
-        "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
-    )
-    yield _values("site_contact_age_seconds", text, "site", contact)
+        yield metric_catalogue.by_label(f"servers_by_{fact}", numbers)
+    yield metric_catalogue.by_label("site_servers_healthy", healthy)
+    yield metric_catalogue.by_label("site_servers", targeted)
+    yield metric_catalogue.by_label("site_servers_ready", ready)
+    yield metric_catalogue.by_label("site_contact_age_seconds", contact)
 
 
 def _of_problems(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Export the problems without their causes, because a cause changes often and may quote a program's output."""
     fields = ("id", "kind", "severity", "site", "server", "role", "summary", "command")
     stable, found = ("id", "kind", "site", "server", "role"), tracking.still_open(ctx)
-    yield _labelled(
-        "problem",
-        "1 for each open problem that is not silenced by maintenance",
-        [(_problem_labels(one, fields), 1) for one in found if not one.silenced],
-    )
-    yield _labelled(
+    yield metric_catalogue.labelled("problem", [(_problem_labels(one, fields), 1) for one in found if not one.silenced])
+    yield metric_catalogue.labelled(
         "problem_level",
-        "For each open problem, 2 if it is critical, 1 if it is a warning, and 0 if it is info or silenced",
         [
             (
                 _problem_labels(one, stable),
@@ -211,31 +186,27 @@ def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:
         ({"site": low.site, "server": low.server, "mount": low.disk.mount}, low.disk.free_bytes)
         for low in machines.low_disks(ctx)
     ]
-    return _labelled("low_disk_free_bytes", "Last known free space of a file system that is nearly full", disks)
+    return metric_catalogue.labelled("low_disk_free_bytes", disks)
 
 
 def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     groups = [({"site": one.site, "group": one.group}, one) for one in ctx.component(failover.FailoverState).states()]
     if not groups:
         return
-    yield _labelled(
+    yield metric_catalogue.labelled(
         "group_state",
-        "Whether a standby group is in this state",
         [
             ({**labels, "state": state}, one.state == state)
             for labels, one in groups
             for state in group_states.WORST_FIRST
         ],
     )
-    yield _labelled(
+    yield metric_catalogue.labelled(
         "group_active_info",
-        "The active instance of a standby group",
         [({**labels, "role": one.active, "server": one.active_server}, 1) for labels, one in groups if one.active],
     )
-    yield _labelled(
-        "group_voters",
-        "Number of voters of a standby group, including the coordinator",
-        [(labels, len(one.voters) + one.coordinator_votes) for labels, one in groups],
+    yield metric_catalogue.labelled(
+        "group_voters", [(labels, len(one.voters) + one.coordinator_votes) for labels, one in groups]
     )
 
 
@@ -248,25 +219,23 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     observed, target = ctx.convergence, ctx.state.version
     linked = (observed.facts[server] for server in observed.targets)
     known = [one.ack.version.revision for one in linked if one.links and one.ack is not None]
-    yield _value("revision_active", "The active revision, which all servers should run", target.revision)
+    yield metric_catalogue.value("revision_active", target.revision)
     running = min(known, default=target.revision)
-    yield _value("revision_running", "The oldest revision that a connected server follows", running)
+    yield metric_catalogue.value("revision_running", running)
     rollout = ctx.state.rollouts.get(ctx.state.rollout)
     if rollout is None:
         return
     current = rollout_history.with_current_state(ctx, rollout)
     states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
-    yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
-    text = "1 if the remaining servers only wait for their maintenance window or for a thaw"
-    yield _value("rollout_waiting_for_window", text, restart_status.all_wait_for_windows(ctx))
-    text = "Time from the activation to the last ack, or until now"
-    yield _value("rollout_duration_seconds", text, rollout_history.elapsed_s(ctx, rollout))
+    yield metric_catalogue.by_label("rollout_state", states)
+    yield metric_catalogue.value("rollout_waiting_for_window", restart_status.all_wait_for_windows(ctx))
+    yield metric_catalogue.value("rollout_duration_seconds", rollout_history.elapsed_s(ctx, rollout))
     numbers: dict[str, float] = {
         "ready": current.ready,
         "reachable": current.reachable,
         "asked": current.asked,
     }
-    yield _values("rollout_servers", "Number of servers in the active revision's rollout", "count", numbers)
+    yield metric_catalogue.by_label("rollout_servers", numbers)
 
 
 def _of_roles(roles: views.RolesView) -> measurements.Family:
@@ -275,41 +244,37 @@ def _of_roles(roles: views.RolesView) -> measurements.Family:
         for role_state, number in by_state.items():
             counts[kind, ROLE_STATES_BY_WORD.get(role_state, "starting")] += number
     numbers = [({"type": kind, "state": state}, number) for (kind, state), number in counts.items()]
-    return _labelled("roles", "Enabled roles by type and state", numbers)
+    return metric_catalogue.labelled("roles", numbers)
 
 
 def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    text = "Program restarts by reason, since this coordinator became active"
-    yield _values("program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts))
+    yield metric_catalogue.by_label("program_restarts_total", dict(ctx.component(server_counts.Totals).restarts))
     expiries = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
     if first := ctx.component(server_counts.Totals).certificate_until(ctx.convergence.targets):
         expiries["server"] = first
-    text = "Expiry time of the certificate authority's certificate, and of the server certificate that expires first"
-    yield _values("certificate_end_timestamp_seconds", text, "certificate", expiries)
+    yield metric_catalogue.by_label("certificate_end_timestamp_seconds", expiries)
 
 
 def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[measurements.Family]:
     """Yield the store's metrics, omitting those that its backend does not report."""
-    yield _value("store_alarms", "Number of problems that `tiercast store status` reports", len(store.alarms))
-    yield _value("store_revision", "The store's revision, which increases with every write", store.revision)
+    yield metric_catalogue.value("store_alarms", len(store.alarms))
+    yield metric_catalogue.value("store_revision", store.revision)
     if not store.hidden:
-        yield _value("store_members", "Number of store members", len(store.members))
-        yield _value("store_size_bytes", "Size of the keys and values in the store", store.size_bytes)
+        yield metric_catalogue.value("store_members", len(store.members))
+        yield metric_catalogue.value("store_size_bytes", store.size_bytes)
     if store.space is not None:
-        yield _value("store_database_bytes", "Size of etcd's database file", store.space.file_bytes)
-        yield _value("store_database_quota_bytes", "Size at which etcd rejects all writes", store.space.quota_bytes)
+        yield metric_catalogue.value("store_database_bytes", store.space.file_bytes)
+        yield metric_catalogue.value("store_database_quota_bytes", store.space.quota_bytes)
     if isinstance(ctx.store, port.External):
-        text = "Longest recent response time of etcd, or 0 if etcd is not slow"
-        yield _value("store_slow_response_seconds", text, ctx.store.slow_s)
+        yield metric_catalogue.value("store_slow_response_seconds", ctx.store.slow_s)
     matched = [one.matched for one in store.members if one.matched is not None]
     if matched:
-        text = "Number of entries by which the slowest member lags behind"
-        yield _value("store_lag_entries", text, max(0, store.committed - min(matched)))
+        yield metric_catalogue.value("store_lag_entries", max(0, store.committed - min(matched)))
         silent = max(one.silent_s or 0.0 for one in store.members)
-        yield _value("store_silence_seconds", "Longest time since a member last responded", silent)
+        yield metric_catalogue.value("store_silence_seconds", silent)
     if ctx.kv is not None:
-        yield _value("kv_keys", "Number of the users' keys", ctx.kv.usage.keys)
-        yield _value("kv_quota_keys", "Quota for the number of the users' keys", ctx.kv.usage.quota_keys)
-        yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
-        yield _value("kv_quota_bytes", "Quota for the users' keys and values", ctx.kv.usage.quota_bytes)
+        yield metric_catalogue.value("kv_keys", ctx.kv.usage.keys)
+        yield metric_catalogue.value("kv_quota_keys", ctx.kv.usage.quota_keys)
+        yield metric_catalogue.value("kv_size_bytes", ctx.kv.usage.size_bytes)
+        yield metric_catalogue.value("kv_quota_bytes", ctx.kv.usage.quota_bytes)
     yield from limit_usage.metrics(limit_usage.measure_coordinator(ctx))

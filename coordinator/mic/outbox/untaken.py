@@ -56,7 +56,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     for one in _outboxes(ctx):
         sites.setdefault(places.get(one.owner.server, ""), []).append(one.waiting)
     totals = [({"site": site}, backlog.combine_backlogs(parts)) for site, parts in sorted(sites.items())]
-    return backlog.metric_families(totals, "site_", "untaken", "wait in the store for a consumer")
+    return backlog.metric_families(totals, "site_", "untaken")
 
 
 def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:

@@ -24,7 +24,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import own_certificate, ws_certificate
-from coordinator.support import connection_errors, endpoints
+from coordinator.support import connection_errors, endpoints, metric_catalogue
 from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
@@ -49,11 +49,7 @@ class WsRole:
         self._former: former_addresses.FormerAddresses | None = None
         self._own_certificate = own_certificate.OwnCertificate()
         self._meters = metrics.Metrics()
-        self._ends = self._meters.gauge(
-            "https_certificate_end_timestamp_seconds",
-            "Expiry time of the cluster-issued and the operator-supplied HTTPS certificate",
-            ("certificate",),
-        )
+        self._ends = self._meters.gauge(*metric_catalogue.definition("https_certificate_end_timestamp_seconds"))
         self._unusable = self._expiry = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._crowded = ""

@@ -30,7 +30,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
-from coordinator.support import measurements, redaction, service_messages
+from coordinator.support import measurements, metric_catalogue, redaction, service_messages
 from nodeagent.servershell.local import local_keys, local_view, local_writes
 from nodeagent.servershell.outbox import log
 
@@ -174,12 +174,8 @@ class LocalViewServer:
             self._on_crowded(self._is_crowded)
 
     def metrics(self) -> Iterator[measurements.Family]:
-        yield measurements.value("local_socket_connections", "Connections to the local socket", self._open)
-        yield measurements.value(
-            "local_socket_connections_limit",
-            "The limit of connections to the local socket",
-            limits.LOCAL_WATCHERS,
-        )
+        yield metric_catalogue.value("local_socket_connections", self._open)
+        yield metric_catalogue.value("local_socket_connections_limit", limits.LOCAL_WATCHERS)
 
     async def _answer(self, stream: anyio.abc.SocketStream) -> None:
         raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query

@@ -10,7 +10,7 @@ import msgspec
 from coordinator import role
 from coordinator.host import error_count, procfs, settings
 from coordinator.propagation.protocol import messages, server_status
-from coordinator.support import measurements, program_messages
+from coordinator.support import measurements, metric_catalogue, program_messages
 from nodeagent.servershell.monitoring import status
 
 _PAGE_BYTES = resource.getpagesize()
@@ -62,68 +62,55 @@ def metric_families(
     now: server_status.Status, histories: Mapping[str, program_messages.History], machine: ResourceUsage
 ) -> Iterator[measurements.Family]:
     """Yield all metrics of the server."""
-    value, values = measurements.value, measurements.single_label_metric
     facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
-    yield measurements.labelled_values("server_info", "This server", [(facts, 1)])
+    yield metric_catalogue.labelled("server_info", [(facts, 1)])
     ready = now.level in {messages.Level.READY.label, messages.Level.RELEASED.label}
     ready = ready and now.outcome == messages.Outcome.OK
-    yield value("server_ready", "Whether everything is running as the accepted revision specifies", ready)
+    yield metric_catalogue.value("server_ready", ready)
     revision = now.accepted.rpartition("r")[2]
-    yield value("server_revision", "The accepted revision", int(revision) if revision.isdigit() else 0)
-    yield value("server_linked", "Whether the server is connected to a parent", bool(now.parent))
-    yield value(
-        "server_stale_seconds",
-        "Time since the coordinator's last heartbeat if that heartbeat is overdue, otherwise 0",
-        now.stale_since_s or 0.0,
-    )
+    yield metric_catalogue.value("server_revision", int(revision) if revision.isdigit() else 0)
+    yield metric_catalogue.value("server_linked", bool(now.parent))
+    yield metric_catalogue.value("server_stale_seconds", now.stale_since_s or 0.0)
     if now.certificate_until:
-        yield value(_CERTIFICATE, "When the certificate of this server expires", now.certificate_until)
-    yield value("server_cpu_seconds_total", "Processor time of the server agent", machine.cpu_s)
+        yield metric_catalogue.value(_CERTIFICATE, now.certificate_until)
+    yield metric_catalogue.value("server_cpu_seconds_total", machine.cpu_s)
     if procfs.OWN in machine.memory_bytes:
-        yield value("server_memory_bytes", "Resident memory of the server agent", machine.memory_bytes[procfs.OWN])
+        yield metric_catalogue.value("server_memory_bytes", machine.memory_bytes[procfs.OWN])
     if machine.free_bytes is not None:
-        yield value("server_disk_free_bytes", "Free space for the server's directory", machine.free_bytes)
-    yield values(
-        "node_up",
-        "Whether a worker process is running, or is idle between the runs of its jobs",
-        "node",
-        {worker.node: worker.state in {"running", status.IDLE} for worker in now.nodes},
+        yield metric_catalogue.value("server_disk_free_bytes", machine.free_bytes)
+    yield metric_catalogue.by_label(
+        "node_up", {worker.node: worker.state in {"running", status.IDLE} for worker in now.nodes}
     )
     unexpected: dict[str, float] = {worker.node: worker.restarts for worker in now.nodes}
-    yield values("node_restarts_total", "Unexpected exits of a worker process", "node", unexpected)
+    yield metric_catalogue.by_label("node_restarts_total", unexpected)
     memory: dict[str, float] = {
         worker.node: machine.memory_bytes[worker.pid]
         for worker in now.nodes
         if worker.pid and worker.pid in machine.memory_bytes
     }
-    yield values("node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory)
+    yield metric_catalogue.by_label("node_memory_bytes", memory)
     yield from _role_metrics(now, histories)
 
 
 def connection_error_metrics(of_agent: int, machine: ResourceUsage) -> Iterator[measurements.Family]:
     """Yield the numbers of unexpected exceptions in the handlers of connections."""
-    text = "Unexpected exceptions in the connections of"
-    yield measurements.value("server_connection_errors_total", f"{text} the server agent", of_agent)
-    yield measurements.single_label_metric(
-        "node_connection_errors_total", f"{text} a worker process", "node", machine.connection_errors
-    )
+    yield metric_catalogue.value("server_connection_errors_total", of_agent)
+    yield metric_catalogue.by_label("node_connection_errors_total", machine.connection_errors)
 
 
 def _role_metrics(
     now: server_status.Status, histories: Mapping[str, program_messages.History]
 ) -> Iterator[measurements.Family]:
     roles = [role_status for node in now.nodes for role_status in node.roles]
-    yield measurements.labelled_values(
+    yield metric_catalogue.labelled(
         "role_healthy",
-        "Whether a role is healthy",
         [
             ({"role": role_status.role, "type": role_status.type}, role_status.health == role.Health.HEALTHY)
             for role_status in roles
         ],
     )
-    yield measurements.labelled_values(
+    yield metric_catalogue.labelled(
         "role_restarts_total",
-        "Restarts of a role's program, by the reason for its exit",
         [
             ({"role": name, "reason": reason}, number)
             for name, history in sorted(histories.items())
@@ -131,4 +118,4 @@ def _role_metrics(
         ],
     )
     began: dict[str, float] = {name: history.began for name, history in sorted(histories.items()) if history.began}
-    yield measurements.single_label_metric("role_start_timestamp_seconds", "When a program was started", "role", began)
+    yield metric_catalogue.by_label("role_start_timestamp_seconds", began)

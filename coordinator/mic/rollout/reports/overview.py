@@ -29,7 +29,7 @@ from coordinator.mic.rollout.reports import missed_changes, release_views, runni
 from coordinator.mic.views import removed_roles
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
-from coordinator.support import conditions, measurements
+from coordinator.support import conditions, measurements, metric_catalogue
 
 _WAITS = ("rollout", "freeze", "window", "stage", "connection", "restart")
 """What a site can wait for, starting with the longest wait."""
@@ -82,13 +82,8 @@ async def metrics(ctx: context.RequestContext) -> Sequence[measurements.Family]:
         revisions[name], counts = own.revision, collections.Counter(site.state for site in own.sites())
         sites += (({"application": name, "state": state}, counts[state]) for state in api.STATES)
     return (
-        measurements.single_label_metric(
-            "application_revision",
-            "The last active revision that changed an application",
-            "application",
-            revisions,
-        ),
-        measurements.labelled_values("application_sites", "Number of sites by the state of an application", sites),
+        metric_catalogue.by_label("application_revision", revisions),
+        metric_catalogue.labelled("application_sites", sites),
     )
 
 

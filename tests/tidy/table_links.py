@@ -1,0 +1,26 @@
+"""The pages to which the rows of the generated tables link, relative to docs/reference."""
+
+METRICS = {
+    "problem": "../how-to/monitoring.md#problems",
+    "backup_age_seconds": "../how-to/recovery.md",
+    "mic_needs_recovery": "../how-to/recovery.md",
+    "servers": "states.md#server-states",
+    "servers_by_health": "states.md#health-progress-and-presence",
+    "group_state": "standbys.md#the-state-of-a-group",
+    "job_last_success_timestamp_seconds": "../how-to/jobs.md",
+    "low_disk_free_bytes": "#disk-warnings",
+    "site_outbox_backlog_entries": "../how-to/outbox.md",
+    "account_usage": "kv.md#limits",
+    "site_usage": "published-keys.md#limits",
+    "etcd_port_usage": "etcd.md#proxies-and-slow-links",
+    "direct_port_usage": "../design/direct-connection.md#limits",
+    "server_keys_usage": "../how-to/outbox.md#watch-the-backlog",
+    "store_database_bytes": "../how-to/etcd-store.md#size-and-quota",
+    "store_slow_response_seconds": "../how-to/etcd-store.md#a-slow-etcd",
+    "kv_size_bytes": "kv.md",
+    "https_certificate_end_timestamp_seconds": "../how-to/web-ui.md#use-your-own-certificate",
+    "local_socket_connections": "published-keys.md#local-configuration-socket",
+    "node_up": "jobs.md#between-runs",
+    "server_connection_errors_total": "states.md#listeners",
+    "node_connection_errors_total": "states.md#listeners",
+}
