@@ -57,7 +57,7 @@ class Client:
     def put(self, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None) -> int:
         """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB.
 
-        With `ttl`, the key gets its own lease, which is not renewed, so the key is deleted after that many seconds.
+        With `ttl`, the key is deleted after that many seconds, unless it is written again.
         """
         return runtimes.run(operations.put(self._api, key, value, lease=lease, ttl=ttl))
 

@@ -1,5 +1,6 @@
 """The calls of `tiercast.Client` and `tiercast.aio.Client`, written once for both. `Client` documents them."""
 
+import contextlib
 import os
 import pathlib
 import time
@@ -62,10 +63,17 @@ async def put(
 ) -> int:
     if ttl is not None:
         transactions.check_value_size(value)
-        if lease:
-            raise errors.UsageError("`lease` and `ttl` cannot be used together", hint="pass only one of the two")
-        transactions.check_key(key)
+        expiring = transactions.request((), [transactions.Put(key, value, lease, ttl)], ())
+        # A server before 0.8.0 rejects the TTL, and gets a separate lease. A real mistake is rejected again below.
+        with contextlib.suppress(errors.UsageError):
+            return (await _commit(api, expiring)).revision
         lease = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl})).as_(kv.Lease).lease
+        try:
+            return await put(api, key, value, lease=lease)
+        except errors.UsageError:
+            with contextlib.suppress(errors.TiercastError):  # the lease expires anyway
+                await api.once().submit(f"{key_requests.KV}/leases/{lease}/revoke")
+            raise
     with sessions.Call() as call:
 
         def to_ask() -> api_client.Ask:

@@ -28,6 +28,7 @@ class Put(msgspec.Struct, frozen=True):
     key: str
     value: str | bytes
     lease: int = 0
+    ttl: float | None = None
 
 
 class Delete(msgspec.Struct, frozen=True):
@@ -101,13 +102,23 @@ def _condition(compare: object) -> kv.Compare:
     )
 
 
+def _ttl_s(put: Put) -> float | msgspec.UnsetType:
+    if put.ttl is None:
+        return msgspec.UNSET
+    if put.lease:
+        raise errors.UsageError("`lease` and `ttl` cannot be used together", hint="pass only one of the two")
+    if not isinstance(put.ttl, int | float):
+        raise errors.UsageError(f"`ttl` must be a number of seconds, not {type(put.ttl).__name__}")
+    return put.ttl
+
+
 def _operation(operation: object) -> kv.Operation:
     if not isinstance(operation, Operation):
         raise errors.UsageError(f"an operation must be a tiercast.Put, Delete or Get, not {type(operation).__name__}")
     key = _encode(operation.key, "a key")
     if isinstance(operation, Put):
         value, lease = _encode(operation.value, "a value"), _number(operation.lease, "the id of a lease")
-        return kv.Operation(op="put", key=key, value=value, lease=lease)
+        return kv.Operation(op="put", key=key, value=value, lease=lease, ttl_s=_ttl_s(operation))
     return kv.Operation(op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix)
 
 

@@ -95,6 +95,8 @@ class Put(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     value: str = ""
     lease: int = 0
+    ttl_s: float | msgspec.UnsetType = msgspec.UNSET
+    """Delete the key after this many seconds, unless it is written again. The key gets a lease that ends with it."""
 
 
 class Delete(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -121,6 +123,7 @@ class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     lease: int = 0
     prefix: bool = False
     limit: int = 0
+    ttl_s: float | msgspec.UnsetType = msgspec.UNSET
 
 
 class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -209,6 +212,8 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 
 class Leases(msgspec.Struct, frozen=True, kw_only=True):
     leases: tuple[Lease, ...]
+    omitted: int | msgspec.UnsetType = msgspec.UNSET
+    """If puts with a TTL have created too many leases for one response, the number of those that are not listed."""
 
 
 class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

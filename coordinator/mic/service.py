@@ -26,6 +26,7 @@ from coordinator.mic.backup import export, losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
+from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.members import finish
 from coordinator.mic.migration import admin_endpoints
 from coordinator.mic.monitoring import rollout_trace
@@ -103,6 +104,7 @@ CONTROLLERS = (
     controllers.Controller("machines", machines.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
+    controllers.Controller("lease clock", lease_upkeep.keep_time),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
@@ -213,7 +215,7 @@ class Mic:
             tasks.start_soon(self._settle)
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._track_quota)
-            tasks.start_soon(self._count_leases)
+            tasks.start_soon(lease_upkeep.run, self.ctx)
             tasks.start_soon(self._step_down_after_move)
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
@@ -265,11 +267,6 @@ class Mic:
                 errors.NoQuorumError
             ):  # the store has closed, so this coordinator is stepping down
                 await self.ctx.kv.usage.follow()
-
-    async def _count_leases(self) -> None:
-        if self.ctx.kv is not None:
-            with contextlib.suppress(errors.NoQuorumError):  # the store has closed
-                await self.ctx.kv.ceilings.leases.follow(self.ctx.store)
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:

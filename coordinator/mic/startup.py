@@ -13,6 +13,7 @@ from coordinator.config import expansion, model
 from coordinator.host import logs
 from coordinator.mic import service
 from coordinator.mic.config import compatibility_mode
+from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.migration import merging
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
@@ -74,6 +75,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
         _check_signing_key_trusted(ctx)
         await compatibility_mode.choose_mode(ctx)
         await login_attempts.load(ctx)
+        await lease_upkeep.load_clock(ctx)
         await merging.adopt_older_changes(ctx)
         await _cache_previous_documents(ctx)
     await _renew_lease(leader)

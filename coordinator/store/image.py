@@ -7,6 +7,7 @@ Invariants:
 - A chunk contains about `CHUNK_BYTES` of data, or a single larger item, so that encoding can pause between chunks.
 """
 
+import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -64,7 +65,10 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
             yield _ENCODER.encode(_KeysChunk(tuple(pending)))
             pending, size = [], 0
     yield _ENCODER.encode(_KeysChunk(tuple(pending)))
-    yield _ENCODER.encode(_LeasesChunk(tuple(state.leases.pairs())))
+    leases = state.leases.pairs()
+    while len(granted := tuple(itertools.islice(leases, CHUNK_ITEMS))) == CHUNK_ITEMS:
+        yield _ENCODER.encode(_LeasesChunk(granted))
+    yield _ENCODER.encode(_LeasesChunk(granted))
     yield _ENCODER.encode(_SessionsChunk(tuple(state.sessions.pairs())))
 
 

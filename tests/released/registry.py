@@ -269,6 +269,7 @@ _MSGPACK: dict[str, Any] = {
     "value term": records.Term,
     "value move": moves.StoreMove,
     "value lease": records.UserLease,
+    "value lease clock": records.LeaseTime,
     "value join line": join_tokens.JoinToken,
     "value person": accounts.PersonRecord,
     "value token": accounts.TokenRecord,

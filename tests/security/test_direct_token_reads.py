@@ -71,7 +71,7 @@ async def test_the_revocation_of_a_lease_checks_its_token_locally(served, monkey
     world, mic, _token, count_token_reads = served
     monkeypatch.setattr(transactions, "CONFIRMED_S", math.inf)
     await count_token_reads(V.KV_GRANT, kv.Grant(ttl_s=60.0))
-    (lease,) = mic.ctx.kv.renewed
+    (lease,) = mic.ctx.kv.leases.ids()
     assert await count_token_reads(V.KV_KEEPALIVE, {"lease": lease}) == 1
     assert await count_token_reads(V.KV_REVOKE, {"lease": lease}) == 0
     assert await world.store.get(keys.kv_lease(lease)) is None

@@ -11,8 +11,6 @@ from collections.abc import Iterator
 import anyio
 
 from coordinator import errors, limits
-from coordinator.mic.state import keys, records
-from coordinator.store import port
 
 RESPONSES_PER_S = 5_000  # more than a web role can send
 RESPONSE_BYTES_PER_S = 32 * 1024 * 1024
@@ -58,45 +56,6 @@ class Ceiling:
             yield
         finally:
             self.release(account)
-
-
-class Leases(Ceiling):
-    """Counts the users' leases, including those of earlier leaders, by watching the leases' records."""
-
-    def __init__(self) -> None:
-        super().__init__("leases", limits.KV_LEASES, "revoke leases that you no longer need")
-        self._holders: dict[int, str] = {}
-        self.renewed: dict[int, float] = {}
-        """The monotonic time of each lease's last renewal."""
-
-    def add(self, lease: int, account: str) -> None:
-        """Count an existing lease, unless it is already counted."""
-        if lease not in self._holders:
-            self._holders[lease] = account
-            self.by_account[account] += 1
-
-    def remove(self, lease: int) -> None:
-        self.renewed.pop(lease, None)
-        if (account := self._holders.pop(lease, None)) is not None:
-            self.release(account)
-
-    async def follow(self, store: port.Store) -> None:
-        """Keep the count current until cancelled. Raises `NoQuorumError` once the store has closed."""
-        with contextlib.closing(store.watch(keys.KV_LEASES)) as watch:
-            while True:
-                batch = await watch.next()
-                if batch.reset is not None:
-                    for lease in self._holders.keys() - set(map(_lease_id, batch.reset.items)):
-                        self.remove(lease)
-                for event in batch.events if batch.reset is None else map(port.Event, batch.reset.items):
-                    if event.deleted:
-                        self.remove(_lease_id(event.item))
-                    else:
-                        self.add(_lease_id(event.item), records.USER_LEASE.decode(event.item.value).holder)
-
-
-def _lease_id(record: port.KeyValue) -> int:
-    return int(record.key[len(keys.KV_LEASES) :])
 
 
 class ResponsePace:
@@ -160,7 +119,7 @@ class Ceilings:
             "waiting requests", limits.WAITING_REQUESTS, "send the request without waiting", errors.BusyError
         )
         self.streams = Ceiling("etcd streams", limits.KV_ETCD_ACCOUNT_STREAMS, "use several accounts", errors.BusyError)
-        self.leases = Leases()
+        self.leases = Ceiling("leases", limits.KV_LEASES, "revoke leases that you no longer need")
         self.responses = ResponsePace()
 
     def __iter__(self) -> Iterator[Ceiling]:

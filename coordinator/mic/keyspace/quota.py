@@ -6,13 +6,13 @@ Stored and pending data together never exceed the quota. The configuration does 
 
 import contextlib
 import operator
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import anyio
 
 from coordinator import errors, limits
 from coordinator.config import upward_keys
-from coordinator.mic.keyspace import server_keys, site_quota
+from coordinator.mic.keyspace import attachments, server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.store import port
 
@@ -32,6 +32,7 @@ class Usage:
         self._held_bytes = 0
         self.published = site_quota.SiteQuota({}, {})
         self.of_servers = server_keys.ServerKeys(upward_keys.Templates(), {})
+        self.attachments = attachments.Attachments()
         self._advanced: anyio.Event | None = None
         self._counted = anyio.Event()
         self._is_counted = False
@@ -66,6 +67,10 @@ class Usage:
 
     def has(self, key: bytes) -> bool:
         return key in self._sizes
+
+    def reserved_leases(self) -> set[int]:
+        """Return the leases of the writes that the count does not include yet."""
+        return {lease for reservation in self._held for lease in reservation.leases}
 
     def count_server_keys(self, templates: upward_keys.Templates, known: tuple[str, ...] = ()) -> None:
         """Count the keys that servers write from now on under these templates, and under the `known` outboxes."""
@@ -108,6 +113,7 @@ class Usage:
     def _count(self, events: Iterable[port.Event]) -> None:
         for event in events:
             key = event.item.key
+            self.attachments.update(event.item)
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
             if new == old:
                 continue
@@ -125,6 +131,7 @@ class Usage:
             self.size_bytes = sum(self._sizes.values())
             self.published = self.by_site(self.published.sites)
             self.of_servers.recount(self._sizes)
+            self.attachments.reset(batch.reset.items)
         self.revision = batch.revision
         if self._advanced is not None:
             self._advanced.set()
@@ -216,10 +223,12 @@ class Reservation:
     nothing was written.
     """
 
-    __slots__ = ("growth", "revision", "size_bytes")
+    __slots__ = ("growth", "leases", "revision", "size_bytes")
 
     def __init__(self, growth: site_quota.Growth, size_bytes: int) -> None:
         self.growth = growth
+        self.leases: Collection[int] = ()
+        """The leases to which the transaction may attach keys."""
         self.size_bytes = size_bytes
         self.revision = 0
 

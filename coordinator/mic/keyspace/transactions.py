@@ -21,6 +21,7 @@ from coordinator.mic.keyspace import (
     ack_keys,
     ceilings,
     compactions,
+    lease_table,
     quiet_ranges,
     quota,
     request_records,
@@ -49,6 +50,8 @@ class Branches(msgspec.Struct, frozen=True):
     compare: tuple[commands.Compare, ...] = ()
     success: tuple[commands.Operation, ...] = ()
     failure: tuple[commands.Operation, ...] = ()
+    fingerprint: bytes = b""
+    """If set, what identifies a repetition of the request, in place of the conditions and operations."""
 
 
 class Publisher(Protocol):
@@ -108,8 +111,7 @@ class Keyspace:
         self.records = request_records.Records()
         self._granting = anyio.Lock()
         self.ceilings = ceilings.Ceilings()
-        self.renewed = self.ceilings.leases.renewed
-        """The monotonic time of each lease's last renewal."""
+        self.leases = lease_table.LeaseTable(self.ceilings.leases, self.usage, held.lease_epoch, clock.monotonic())
 
     @property
     def confirmed_replica(self) -> port.Replicated | None:
@@ -225,6 +227,9 @@ class Keyspace:
         }
         reservation = await self.usage.reserve(puts)
         try:
+            reservation.leases = _leases(arguments)
+            for lease in reservation.leases:
+                self.leases.check_usable(lease)
             if request:
                 result = await self._run_at_most_once(arguments, request)
             elif arguments.compare:
@@ -386,7 +391,8 @@ class Keyspace:
                 if self.records.needs_lease(now := self._clock.monotonic()):
                     self.records.add_lease(await self.grant(request_records.TTL_S), now)
         txn = commands.Txn(arguments.compare, arguments.success, arguments.failure)
-        record = self.records.begin(request, hashlib.sha256(digests.transaction(txn)).digest(), now)
+        digest = hashlib.sha256(arguments.fingerprint or digests.transaction(txn)).digest()
+        record = self.records.begin(request, digest, now)
         stored = False
         try:
             if self.records.is_over_limit(record):
@@ -401,6 +407,10 @@ class Keyspace:
         finally:
             self.records.end(record, stored=stored)
         return result
+
+
+def _leases(arguments: Branches) -> list[int]:
+    return [one.lease for one in arguments.success + arguments.failure if isinstance(one, commands.Put) and one.lease]
 
 
 def _negate(compare: commands.Compare, item: port.KeyValue | None) -> commands.Compare:

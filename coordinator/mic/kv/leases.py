@@ -10,14 +10,15 @@ Revoking a lease deletes its keys, so only these users may revoke a lease:
 """
 
 import anyio.lowlevel
+import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv as kv_types
-from coordinator.mic.keyspace import key_access, transactions
-from coordinator.mic.kv import operations
+from coordinator.mic.keyspace import key_access, lease_table, transactions
+from coordinator.mic.kv import key_leases, lease_upkeep, operations
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
-from coordinator.store import commands, port
+from coordinator.store import port
 
 
 async def grant(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant) -> kv_types.Lease:
@@ -25,19 +26,14 @@ async def grant(ctx: context.RequestContext, caller: context.Caller, request: kv
     `NoSpaceError` if the account has too many leases, or the error of a failed commit.
     """
     access = _writer(ctx, caller)
-    if not limits.KV_LEASE_MIN_S <= request.ttl_s <= limits.KV_LEASE_MAX_S:
-        raise errors.UsageError(
-            f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and "
-            f"{limits.KV_LEASE_MAX_S / 86400:g} days)"
-        )
-    counted = access.space.ceilings.leases
-    with counted.hold(caller.name):
-        lease = await access.space.grant(request.ttl_s)
-        record = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
-        entry = commands.put(keys.kv_lease(lease), records.encode(record), lease=lease)
-        await access.space.commit(transactions.Branches(success=(entry,)))
-    counted.add(lease, caller.name)
-    access.space.renewed[lease] = ctx.clock.monotonic()
+    key_leases.check_ttl(request.ttl_s)
+    space = access.space
+    with space.ceilings.leases.hold(caller.name):
+        record = records.UserLease(request.ttl_s, caller.name, key_leases.scopes(caller))
+        record = await lease_upkeep.stamp(ctx, space, record)
+        lease = await space.grant(request.ttl_s)
+        result = await space.commit(transactions.Branches(success=(lease_upkeep.put_record(lease, record),)))
+    space.leases.add(lease, record, result.revision, ctx.clock.monotonic())
     return kv_types.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
 
 
@@ -49,9 +45,15 @@ async def keep_alive(
     """
     access = _writer(ctx, caller)
     record = _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
-    await access.space.keep_alive(request.lease)
-    access.space.renewed[request.lease] = ctx.clock.monotonic()
-    return kv_types.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
+    space, lease = access.space, request.lease
+    space.leases.renew(lease, record, ctx.clock.monotonic())
+    await space.keep_alive(lease)
+    if lease_table.is_long(record.ttl_s):
+        try:
+            await lease_upkeep.save_renewal(ctx, space, lease, record)
+        except errors.NoSpaceError:
+            space.leases.unsaved.add(lease)  # renewals keep working while a disk is full
+    return kv_types.Lease(lease=lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.account)
 
 
 async def revoke(ctx: context.RequestContext, caller: context.Caller, request: kv_types.LeaseAsked) -> kv_types.Ended:
@@ -61,44 +63,51 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: k
     access = _writer(ctx, caller)
     _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
     await access.space.revoke(request.lease)
-    access.space.ceilings.leases.remove(request.lease)
+    access.space.leases.remove(request.lease)
     return kv_types.Ended(lease=request.lease)
 
 
 async def list_leases(
     ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing
 ) -> kv_types.Leases:
-    """List all leases, oldest first. Users outside the master domain see only their own leases."""
+    """List the leases, oldest first. Users outside the master domain see only their own leases."""
     space = operations.Access(ctx, caller).space
     listed: list[kv_types.Lease] = []
-    after, more = b"", True
+    after, more, of_keys = b"", True, 0
     while more:
         page = await space.store.scan(keys.KV_LEASES, limit=limits.KV_PAGE_KEYS, after=after)
-        leases = (_describe(ctx, space, item) for item in page.items)
-        listed += (lease for lease in leases if _is_visible(ctx, caller, lease))
+        for item in page.items:
+            record = records.USER_LEASE.decode(item.value)
+            if _is_visible(ctx, caller, record):
+                of_keys += bool(record.key_writer)
+                if not record.key_writer or of_keys <= limits.KV_LEASES:
+                    listed.append(_describe(ctx, space, keys.kv_lease_id(item.key), record))
         if more := page.more:
             after = page.items[-1].key
             await anyio.lowlevel.checkpoint()
-    return kv_types.Leases(leases=tuple(listed))
+    return kv_types.Leases(leases=tuple(listed), omitted=max(0, of_keys - limits.KV_LEASES) or msgspec.UNSET)
 
 
 async def find(ctx: context.RequestContext, caller: context.Caller, lease: int) -> kv_types.Lease | None:
-    """Return one lease as `list_leases` would show it to the caller, or None if the list would not contain it."""
+    """Describe one lease, or return None if it does not exist or the caller may not see it."""
     space = operations.Access(ctx, caller).space
     item = await space.store.get(keys.kv_lease(lease)) if lease > 0 else None
-    described = None if item is None else _describe(ctx, space, item)
-    return described if described is not None and _is_visible(ctx, caller, described) else None
+    record = None if item is None else records.USER_LEASE.decode(item.value)
+    return _describe(ctx, space, lease, record) if record is not None and _is_visible(ctx, caller, record) else None
 
 
-def _describe(ctx: context.RequestContext, space: transactions.Keyspace, item: port.KeyValue) -> kv_types.Lease:
-    lease, record = int(item.key[len(keys.KV_LEASES) :]), records.USER_LEASE.decode(item.value)
-    now = ctx.clock.monotonic()
-    left_s = max(0.0, record.ttl_s - (now - space.renewed.get(lease, now)))
-    return kv_types.Lease(lease=lease, ttl_s=record.ttl_s, holder=record.holder, left_s=left_s)
+def _describe(
+    ctx: context.RequestContext, space: transactions.Keyspace, lease: int, record: records.UserLease
+) -> kv_types.Lease:
+    left_s = space.leases.left_s(lease, record, ctx.clock.monotonic())
+    is_recorded = lease_table.is_long(record.ttl_s) and record.renewed.epoch == space.leases.epoch
+    if is_recorded and isinstance(space.store, port.External):  # its timers run while no coordinator is active
+        left_s = max(0.0, min(left_s, record.renewed_wall + record.ttl_s - ctx.clock.wall()))
+    return kv_types.Lease(lease=lease, ttl_s=record.ttl_s, holder=record.account, left_s=left_s)
 
 
-def _is_visible(ctx: context.RequestContext, caller: context.Caller, lease: kv_types.Lease) -> bool:
-    return caller.person.domain in {ctx.master_domain, ""} or lease.holder == caller.name
+def _is_visible(ctx: context.RequestContext, caller: context.Caller, record: records.UserLease) -> bool:
+    return caller.person.domain in {ctx.master_domain, ""} or record.account == caller.name
 
 
 async def check_own(ctx: context.RequestContext, caller: context.Caller, lease: int) -> None:
@@ -118,33 +127,29 @@ def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.A
     return access
 
 
-def _scopes(caller: context.Caller) -> tuple[str, ...]:
-    return tuple(map(str, caller.person.scopes))
-
-
 def _check_owner(ctx: context.RequestContext, caller: context.Caller, record: records.UserLease) -> records.UserLease:
     """Return the lease's record. Raises `NotAllowedError` if the lease belongs to another user, unless the caller
     may write all keys.
     """
-    if (record.holder, record.scopes) != (caller.name, _scopes(caller)):
+    if (record.account, record.scopes) != (caller.name, key_leases.scopes(caller)):
         try:
             key_access.Rights(caller.person, ctx.master_domain).check_write(keys.KV)
         except errors.NotAllowedError:
             raise errors.NotAllowedError(
-                f"this lease belongs to {record.holder}, and may hold keys that you are not allowed to write",
+                f"this lease belongs to {record.account}, and may hold keys that you are not allowed to write",
                 hint="use the token that created the lease, or a token that may write all of /kv/",
             ) from None
     return record
 
 
 async def _read_record(store: port.Store, lease: int, replica: port.Replicated | None = None) -> records.UserLease:
-    """Read a lease's record, which never changes. A caller whose next command fails for an ended lease may pass the
-    local `replica`, which spares a round trip to a quorum.
+    """Read a lease's record, whose owner never changes. A caller whose next command fails for an ended lease may pass
+    the local `replica`, which spares a round trip to a quorum.
     """
     item = None
     if lease > 0:
         key = keys.kv_lease(lease)
         item = (None if replica is None else replica.local(key)) or await store.get(key)
     if item is None:
-        raise errors.NotFoundError(f"lease {lease} does not exist or has expired")
+        raise lease_table.gone_error(lease)
     return records.USER_LEASE.decode(item.value)

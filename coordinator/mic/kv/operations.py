@@ -15,7 +15,7 @@ import msgspec
 from coordinator import effects, errors, limits
 from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import ack_keys, ceilings, key_access, transactions
-from coordinator.mic.kv import acks, replay
+from coordinator.mic.kv import acks, key_leases, replay
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
@@ -291,7 +291,9 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
 
 
 async def put(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Put) -> kv_types.Done:
-    operation = kv_types.Operation(op="put", key=request.key, value=request.value, lease=request.lease)
+    operation = kv_types.Operation(
+        op="put", key=request.key, value=request.value, lease=request.lease, ttl_s=request.ttl_s
+    )
     return await txn(
         ctx, caller, kv_types.Txn(success=(operation,), encoding=request.encoding, request=request.request)
     )
@@ -318,7 +320,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     check(branches)
     await check_leases_and_deletes(access, branches)
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
-    result = await access.space.commit(branches, request)
+    result = await key_leases.commit(ctx, caller, arguments, branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
     results = result.responses
     if result.repeated and request:

@@ -19,7 +19,7 @@ from coordinator.apitypes import kv as kv_types
 from coordinator.domains import accounts
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.request import context, permissions
-from coordinator.mic.state import keys
+from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
 from coordinator.trust import tokens
 
@@ -85,7 +85,7 @@ class Shortcut:
         """Start a put, or return False to decline. `Keyspace.start_put` describes `on_finished`."""
         try:
             request = _decode_put(body)
-            if request.lease and self._replica.local(keys.kv_lease(request.lease)) is None:
+            if request.lease and not self._is_ordinary_lease(request.lease):
                 return False
             if (account := self._authenticate()) is None or not account.may_put:
                 return False
@@ -102,6 +102,11 @@ class Shortcut:
         if not is_started:
             self.refund()
         return is_started
+
+    def _is_ordinary_lease(self, lease: int) -> bool:
+        """A put that attaches a key to a key lease needs a reservation, which keeps that lease from ending."""
+        item = self._replica.local(keys.kv_lease(lease))
+        return item is not None and not records.USER_LEASE.decode(item.value).key_writer
 
     def refund(self) -> None:
         """Take back the charge to the rate limit for a put that the ordinary handler will charge again."""

@@ -40,6 +40,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.TERM, state_records.TERM.decode),
     (state_keys.LEASE, state_records.TERM.decode),
     (state_keys.VERIFIED_TERM, state_records.TERM.decode),
+    (state_keys.KV_LEASE_CLOCK, state_records.LEASE_TIME.decode),
     (state_keys.EVENTS, state_records.EVENTS.decode),
     (state_keys.AUDIT_NEXT, int),
     (secret_index.PREFIX, secret_index.SECRET.decode),

@@ -71,6 +71,8 @@ LAST_BACKUP = b"/private/last-backup"
 """The key for the record of the last complete backup. Releases up to 0.3.0 ignore this key."""
 KV = b"/kv/"
 KV_LEASES = b"/private/kv-leases/"
+KV_LEASE_CLOCK = b"/private/kv-lease-clock"
+"""The last checkpoint of the lease clock. Releases before 0.8.0 ignore this key."""
 KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
@@ -147,6 +149,11 @@ def kv_lease(lease: int) -> bytes:
     key. The key is deleted when the lease ends.
     """
     return KV_LEASES + _number(lease)
+
+
+def kv_lease_id(key: bytes) -> int:
+    """Return the lease to which a key of `kv_lease` belongs."""
+    return int(key[len(KV_LEASES) :])
 
 
 def kv_request(digest: str) -> bytes:

@@ -102,6 +102,7 @@ class Leadership:
 
     def __init__(self, store: port.Store, clock: effects.Clock, entry: records.Term, session: int) -> None:
         self.term = entry.term
+        self.lease_epoch = entry.lease_epoch
         self.over = False
         """Whether writing has stopped, because this term has ended or the outcome of a write is unknown."""
         self._store = store
@@ -135,8 +136,9 @@ class Leadership:
             if other is not None:
                 raise LeadershipHeldError(f"another coordinator is the leader (server {other})")
             item, leased = await reader.get(keys.TERM), await reader.get(keys.LEASE)
-            term = 1 if item is None else records.TERM.decode(item.value).term + 1
-            entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
+            previous = records.Term(0, means.server, "") if item is None else records.TERM.decode(item.value)
+            term = previous.term + 1
+            entry = records.Term(term, means.server, means.random.token(NONCE_BYTES), previous.lease_epoch or term)
             value, begun = records.encode(entry), means.clock.monotonic()
             factor = lease_factor(store)
             lease = await store.grant(factor * limits.LEASE_TTL_S)

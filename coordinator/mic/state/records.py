@@ -313,6 +313,15 @@ class Term(msgspec.Struct, frozen=True, array_like=True):
     server: names.ServerId
     nonce: str
     """A random value that distinguishes two coordinators that have the same term number."""
+    lease_epoch: int = 0
+    """The first term since which all leaders have kept the lease clock. Releases before 0.8.0 omit the field."""
+
+
+class LeaseTime(msgspec.Struct, frozen=True, array_like=True):
+    """A time on the lease clock (see `keyspace.lease_table`), which starts from 0 in each `Term.lease_epoch`."""
+
+    epoch: int = 0
+    seconds: float = 0.0
 
 
 class UserLease(msgspec.Struct, frozen=True, array_like=True):
@@ -324,6 +333,18 @@ class UserLease(msgspec.Struct, frozen=True, array_like=True):
     """The scopes of the token that created the lease. They are recorded because the account's other tokens may not
     be allowed to delete the lease's keys.
     """
+    key_writer: str = ""
+    """For a key lease, the account whose put has created it. `holder` is then empty, so that a coordinator before 0.8.0
+    does not count the lease against that account either.
+    """
+    renewed: LeaseTime = LeaseTime()
+    """When the lease was granted or, if it is a long one, last renewed. Releases before 0.8.0 omit the field."""
+    renewed_wall: float = 0.0
+    """The same moment on the wall clock, which is only for display."""
+
+    @property
+    def account(self) -> str:
+        return self.key_writer or self.holder
 
 
 def encode(entry: msgspec.Struct) -> bytes:
@@ -343,6 +364,7 @@ HOLDER = msgspec.msgpack.Decoder(ActiveInstance)
 SITE_SEEN = msgspec.msgpack.Decoder(LastKnownSiteState)
 AUDIT_ENTRY = msgspec.msgpack.Decoder(AuditEntry)
 EVENTS = msgspec.msgpack.Decoder(tuple[Event, ...])
+LEASE_TIME = msgspec.msgpack.Decoder(LeaseTime)
 USER_LEASE = msgspec.msgpack.Decoder(UserLease)
 TRACE = msgspec.msgpack.Decoder(Trace)
 TERM = msgspec.msgpack.Decoder(Term)

@@ -131,6 +131,7 @@ def get(  # noqa: PLR0913 one for each option
     default=0,
     help="Attach the key to the lease with this ID, so that the key is deleted when the lease expires.",
 )
+@click.option("--ttl", type=options.Duration(), help="Delete the key after this time, unless it is written again.")
 @click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @click.option(
     "--if-revision",
@@ -154,6 +155,7 @@ def put(  # noqa: PLR0913 one for each option
     if_absent: bool,
     socket: str | None,
     wait_s: float | None,
+    ttl: float | None = None,
 ) -> int:
     """Set the value of a key.
 
@@ -173,15 +175,17 @@ def put(  # noqa: PLR0913 one for each option
             "--if-absent and --if-revision cannot be used together", hint="use only one of the two conditions"
         )
     if socket is not None:
-        if lease or if_absent or if_revision is not None:
-            raise errors.UsageError("--lease, --if-absent and --if-revision cannot be used with --local")
+        if lease or if_absent or if_revision is not None or ttl is not None:
+            raise errors.UsageError("--lease, --ttl, --if-absent and --if-revision cannot be used with --local")
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
         return kv_outbox.write(socket, "put", key, data, wait_s, form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
-    request = {"key": key, "value": key_requests.json_safe_text(data), "lease": lease}
+    request: dict[str, Any] = {"key": key, "value": key_requests.json_safe_text(data), "lease": lease}
     if request["value"] is None:
         coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
+    if ttl is not None:
+        request["ttl_s"] = ttl
     if wait_s is not None:
         kv_published.require_published(console, key, wait_s)
     if if_absent or if_revision is not None:
@@ -485,7 +489,10 @@ def list_leases(form: str) -> int:
     """List all leases with their remaining time."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/leases"))
-    leases = answer.as_(apitypes_kv.Leases).leases
+    listing = answer.as_(apitypes_kv.Leases)
+    leases = listing.leases
+    if listing.omitted:
+        console.message(f"the list omits {printing.count(listing.omitted, 'newer lease')} of keys with a TTL")
     structured = printing.format_structured(form, answer.body)
     if structured is not None:
         console.say(structured)

@@ -125,6 +125,26 @@ def test_a_put_takes_either_a_lease_or_a_time_to_live():
         client_of(Api({})).put("a", "1", lease=1, ttl=5)
 
 
+def test_a_put_with_a_time_to_live_is_one_request():
+    api = Api({"revision": 7})
+    assert client_of(api).put("a", "1", ttl=5) == 7
+    assert [msgspec.json.decode(ask.body)["success"][0]["ttl_s"] for ask in api.asks] == [5]
+
+
+def test_a_put_with_a_time_to_live_uses_a_lease_at_a_server_that_rejects_the_field():
+    api = Api(problem("usage"), {"lease": 3, "ttl_s": 5, "left_s": 5}, {"revision": 7})
+    assert client_of(api).put("a", "1", ttl=5) == 7
+    (put,) = msgspec.json.decode(api.asks[-1].body)["success"]
+    assert (put["lease"], "ttl_s" in put) == (3, False)
+
+
+def test_a_rejected_put_with_a_time_to_live_leaves_no_lease():
+    api = Api(problem("usage"), {"lease": 3, "ttl_s": 5, "left_s": 5}, problem("usage"), {"lease": 3})
+    with pytest.raises(tiercast.UsageError):
+        client_of(api).put("", "1", ttl=5)
+    assert api.asks[-1].path.endswith("leases/3/revoke")
+
+
 def test_the_key_of_an_item_is_its_name_whatever_the_value_is():
     item = {"key": "L2t2L2E=", "value": "/w==", "encoding": "base64"}
     response = {

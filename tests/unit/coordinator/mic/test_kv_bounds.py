@@ -246,13 +246,10 @@ async def test_leases_are_limited_per_account_and_an_expired_lease_makes_room(
         assert await world.refused(served, V.KV_GRANT, grant, ann) == "no_space"
         await world.good(served, V.KV_GRANT, grant)
         await world.store.revoke(first)
-        await conditions.eventually(lambda: first not in served.ctx.kv.renewed)
+        await conditions.eventually(lambda: first not in served.ctx.kv.leases.ids())
         await world.good(served, V.KV_GRANT, grant, ann)
-        successor = ceilings.Leases()
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(successor.follow, world.store)
-            await conditions.eventually(lambda: sorted(successor.by_account.values()) == [1, 2])
-            tasks.cancel_scope.cancel()
+    async with world.running() as (successor, _tree):
+        await conditions.eventually(lambda: sorted(successor.ctx.kv.ceilings.leases.by_account.values()) == [1, 2])
 
 
 async def test_a_large_lease_ends_at_one_revision_for_watches_and_the_quota(
