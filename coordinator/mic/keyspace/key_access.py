@@ -13,7 +13,7 @@ from coordinator.domains import accounts, scopes
 from coordinator.mic.keyspace import ack_keys
 from coordinator.mic.state import keys
 from coordinator.store import port
-from coordinator.support import redaction
+from coordinator.support import key_names, redaction
 
 AREA = "kv"
 STATUS_AREA = base.Verb.STATUS.partition(".")[0]
@@ -80,13 +80,14 @@ class Rights:
             raise errors.NotAllowedError(
                 f"keys under {format_key(key)!r} cannot be read",
                 hint=(
-                    "you can read keys under /kv/ and /acks/; administrators can also read "
+                    f"{_slash_hint(key)}; you can also read /acks/, and administrators can read "
                     f"{', '.join(data.decode() for data in SHOWN)}"
                 ),
             )
         elif not self._of_master or self._person.rank < accounts.Rank.ADMINISTRATOR:
             raise errors.NotAllowedError(
-                f"{format_key(key)!r} is a system key, which only administrators of the master domain can read"
+                f"{format_key(key)!r} is a system key, which only administrators of the master domain can read",
+                hint=_slash_hint(key),
             )
         else:
             self._check_scopes(key, writes=False)
@@ -96,7 +97,7 @@ class Rights:
         if not key.startswith(keys.KV):
             raise errors.NotAllowedError(
                 f"{format_key(key)!r} is a system key and cannot be written",
-                hint="store your own keys under /kv/",
+                hint=_slash_hint(key),
             )
         if self._person.rank < accounts.Rank.OPERATOR:
             raise errors.NotAllowedError(
@@ -133,8 +134,22 @@ class Rights:
             scope_list = ", ".join(map(str, self._person.scopes))
             action = "write" if writes else "read"
             raise errors.NotAllowedError(
-                f"this token may not {action} {format_key(key)!r}; its scopes are {scope_list}"
+                f"this token may not {action} {format_key(key)!r}; its scopes are {scope_list}",
+                hint=self._scope_hint(key),
             )
+
+    def _scope_hint(self, key: bytes) -> str:
+        """Return a hint if the key, or a scope that was meant for the key, is named as in etcd."""
+        for scope in self._person.scopes:
+            is_outside = scope.area == AREA and key_names.leading_slash_hint(scope.prefix)
+            if is_outside and key.startswith(keys.KV + scope.prefix.encode()):
+                corrected = scopes.Scope(AREA, key_names.ROOT + scope.prefix, scope.writes)
+                return f"for the keys under {scope.prefix} of etcd, create a token with the scope {corrected}"
+        return _slash_hint(key)
+
+
+def _slash_hint(key: bytes) -> str:
+    return key_names.leading_slash_hint(key.decode("utf-8", "backslashreplace"))
 
 
 def format_key(key: bytes) -> str:

@@ -18,6 +18,7 @@ from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
 from coordinator.host import settings
 from coordinator.propagation.keys import hash_tree, snapshot
+from coordinator.support import key_names
 from nodeagent.servershell import core
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
@@ -104,11 +105,12 @@ class Reader:
         """Wait until the server's copy of the published keys includes the selected keys, and return a snapshot of
         that copy.
         """
+        slash_hint = key_names.leading_slash_hint(_printable_key(selection.key))
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
                     f"this program's user may not read the key {_printable_key(selection.key)}",
-                    hint="add the prefix to the `keys` parameter of the program's role",
+                    hint=slash_hint or "add the prefix to the `keys` parameter of the program's role",
                 )
             current = self._copy.current
             if current is not None and selection.overlaps(current.trees):
@@ -117,7 +119,8 @@ class Reader:
                 listed = ", ".join(map(_printable_key, published)) or "none"
                 raise errors.UsageError(
                     f"{_printable_key(selection.key)} is not published to this server (published prefixes: {listed})",
-                    hint="add the prefix to `keys.publish` in the document, or read the key from the coordinator",
+                    hint=slash_hint
+                    or "add the prefix to `keys.publish` in the document, or read the key from the coordinator",
                 )
             await self._copy.change_event.wait()
 

@@ -28,7 +28,7 @@ from coordinator.cli.commands.keys import (
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
 from coordinator.host import command_group, yes_option
-from coordinator.support import decoding, redaction, wording
+from coordinator.support import decoding, key_names, redaction, wording
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
@@ -116,10 +116,17 @@ def get(  # noqa: PLR0913 one for each option
     else:
         kv_listing.print_table(console, noted())
     kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
-    if not any(sizes) and not prefix:
-        console.message(f"no such key: {wording.escape_line_breaks(key)}")
-        return exits.Exit.UNEXPECTED
-    return exits.Exit.OK
+    return exits.Exit.OK if any(sizes) else _report_nothing_found(console, key, prefix=prefix)
+
+
+def _report_nothing_found(console: session.Session, key: str, *, prefix: bool) -> int:
+    """Explain an empty result of `kv get`, and return the exit code. A prefix without keys is no error."""
+    hint = key_names.leading_slash_hint(key)
+    if hint or not prefix:
+        console.message(f"{'no key has the prefix' if prefix else 'no such key'}: {wording.escape_line_breaks(key)}")
+    if hint:
+        console.message(f"  hint: {hint}")
+    return exits.Exit.OK if prefix else exits.Exit.UNEXPECTED
 
 
 @kv.command()

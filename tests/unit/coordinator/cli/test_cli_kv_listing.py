@@ -55,6 +55,14 @@ def test_a_line_break_in_a_key_is_escaped(cli):
     assert cli.run("kv", "watch", "--prefix").out.count("\n") == 1
 
 
+@pytest.mark.parametrize(("words", "code"), [(("/config/db",), 1), (("/config/db", "--prefix"), 0)])
+def test_a_missing_key_with_a_leading_slash_is_given_its_name_in_tiercast(cli, words, code):
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
+    done = cli.run("kv", "get", *words)
+    assert (done.exit, "/kv//config/db" in done.stderr) == (code, True)
+    assert "hint" not in cli.run("kv", "get", f"/kv/{words[0]}", *words[1:]).stderr
+
+
 def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(cli):
     cli.system.answers[Verb.KV_USAGE] = kv.Usage(
         revision=1,

@@ -1,0 +1,25 @@
+"""Explains the name that a key with a leading slash has in Tiercast.
+
+In etcd, `/app/a` is an ordinary key. In Tiercast, a leading slash makes a name absolute, and the same key is
+`/kv//app/a`.
+"""
+
+from typing import Final
+
+from coordinator.support import wording
+
+ROOT: Final = "/kv/"
+"""The prefix of users' keys, to which a name without a leading slash is relative."""
+
+
+def absolute(name: str) -> str:
+    """Return the absolute form of a key name or prefix."""
+    return name if name.startswith("/") else ROOT + name
+
+
+def leading_slash_hint(name: str) -> str:
+    """Return a hint for an absolute name outside the users' keys, and an empty string for any other name."""
+    if absolute(name).startswith(ROOT):
+        return ""
+    shown = wording.escape_line_breaks(name)
+    return f"your own keys are under {ROOT}; what etcd calls {shown} is {ROOT}{shown} in Tiercast"
