@@ -1,4 +1,4 @@
-"""Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:/kv/app/:rw` and `people:operator`.
+"""Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:app/:rw` and `people:operator`.
 
 A scope names an area of the API, and says whether the token may write (`rw`) or only read (`r`). An area is the
 part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
@@ -17,6 +17,7 @@ import re
 import msgspec
 
 from coordinator import errors, limits
+from coordinator.support import key_names
 
 KEYED = frozenset({"kv", "secrets"})
 """The API areas whose scopes can be limited to a prefix of keys or secret names. A key begins with a slash, and the
@@ -84,7 +85,7 @@ def union(first: tuple[Scope, ...], second: tuple[Scope, ...]) -> tuple[Scope, .
 
 
 def parse(text: str) -> Scope:
-    """Parse a scope. Raises `UsageError` if the text is not a valid scope."""
+    """Parse a scope. A relative key prefix becomes absolute. Raises `UsageError` if the text is not a valid scope."""
     area, _, rest = text.partition(":")
     if area == DEPLOY:
         if _APPLICATION.fullmatch(rest) is None:
@@ -101,6 +102,9 @@ def parse(text: str) -> Scope:
         prefix, access = rest, ""
     if prefix in RANKED.get(area, ()) and access != READ:
         return Scope(area, prefix)
+    # A mistyped access, as in `kv:ro` or `kv:app/:read`, must not become a prefix that the token can write.
+    if area == "kv" and prefix and (access or prefix.endswith("/")):
+        prefix = key_names.absolute(prefix)
     is_valid = _AREA.fullmatch(area) is not None and len(prefix.encode(errors="replace")) <= limits.STORE_KEY_BYTES
     if (
         not is_valid
@@ -110,7 +114,7 @@ def parse(text: str) -> Scope:
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
             hint=(
-                "write a scope such as cfg, cfg:r, kv:/kv/app/:rw, secrets:db/:rw, deploy:shop, people:operator, "
+                "write a scope such as cfg, cfg:r, kv:app/:rw, secrets:db/:rw, deploy:shop, people:operator, "
                 "people:r or audit:r"
             ),
         )

@@ -5,7 +5,7 @@ from typing import Final
 
 _ALWAYS: Final = "authentication is always enabled; `tiercast whoami` shows the account of a token"
 _SCOPES: Final = (
-    "grant permissions as the scopes of a token, as in `tiercast admin token create NAME --scope kv:/kv/app/:rw`"
+    "grant permissions as the scopes of a token, as in `tiercast admin token create NAME --scope kv:app/:rw`"
 )
 _MEMBERS: Final = (
     "add or remove mic roles in the document with `tiercast apply FILE`, because each mic role is a member; `tiercast "

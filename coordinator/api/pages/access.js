@@ -32,7 +32,7 @@ function accountForm(draw) {
 }
 
 function tokenForm(draw) {
-  const [name, domain, scopes] = [textInput({ required: true }), textInput(), textInput({ placeholder: "cfg:r kv:/kv/app/:rw" })];
+  const [name, domain, scopes] = [textInput({ required: true }), textInput(), textInput({ placeholder: "cfg:r kv:app/:rw" })];
   const days = h("input", { type: "number", min: 1, max: 366, value: 90, required: true });
   return form("Create token", [field("Account", name), field("Domain", domain, OWN_DOMAIN), field("Lifetime in days", days),
     field("Scopes", scopes, "Leave this empty to allow everything that the account may do.")], async (result) => {

@@ -246,7 +246,7 @@ def token() -> None:
 
 @token.command(
     epilog=options.examples(
-        "tiercast admin token create ci --ttl 30d --scope cfg:r --scope kv:/kv/app/:rw",
+        "tiercast admin token create ci --ttl 30d --scope cfg:r --scope kv:app/:rw",
         "tiercast admin token create ci --role viewer -o name",
         "tiercast admin token create postgres --scope kv:/kv//service/:rw --certificate /etc/patroni/tiercast",
     )
@@ -272,7 +272,7 @@ def token() -> None:
     multiple=True,
     metavar="SCOPE",
     help=(
-        "Limit the token to a scope such as cfg, cfg:r, kv:/kv/app/:rw, deploy:shop, people:operator "
+        "Limit the token to a scope such as cfg, cfg:r, kv:app/:rw, deploy:shop, people:operator "
         "or audit. Can be repeated."
     ),
 )

@@ -197,7 +197,7 @@ def show(form: str) -> int:
     epilog=options.examples(
         "tiercast sso map platform administrator",
         "tiercast sso map support-north operator --label region=north",
-        "tiercast sso map developers operator --scope cfg:r --scope kv:/kv/app/:rw",
+        "tiercast sso map developers operator --scope cfg:r --scope kv:app/:rw",
     ),
 )
 @click.argument("group")
@@ -217,7 +217,7 @@ def show(form: str) -> int:
     "scopes",
     multiple=True,
     metavar="SCOPE",
-    help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.",
+    help="Limit the group's members to a scope such as cfg:r or kv:app/:rw. Can be repeated.",
 )
 @options.system
 @printing.output_option(*_FORMS)

@@ -398,3 +398,20 @@ def test_the_owner_of_a_key_follows_from_its_name(who: accounts.Person, reads: s
     every = {*OURS, b"/config/target", b"/private/term", b"/domains/tokens/x", b"/"}
     assert {key for key in every if may(rights.check_read, key)} == reads
     assert {key for key in every if may(rights.check_write, key)} == writes
+
+
+@pytest.mark.parametrize(
+    ("who", "key", "expected"),
+    [
+        (person(accounts.Rank.ADMINISTRATOR), b"/app/a", "/kv//app/a"),
+        (person(accounts.Rank.OPERATOR), b"/config/a", "/kv//config/a"),
+        (person(accounts.Rank.ADMINISTRATOR, "acme", "kv:app/:rw"), b"/config/a", "/kv//config/a"),
+        (person(accounts.Rank.OPERATOR, "acme", "kv:/app/:rw"), b"/kv//app/a", "kv:/kv//app/:rw"),
+    ],
+)
+def test_the_denial_of_a_name_from_etcd_gives_its_name_in_tiercast(who, key, expected):
+    rights = key_access.Rights(who, "acme")
+    for check in (rights.check_read, rights.check_write):
+        with pytest.raises(errors.NotAllowedError) as caught:
+            check(key)
+        assert expected in caught.value.hint

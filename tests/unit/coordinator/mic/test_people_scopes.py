@@ -17,6 +17,11 @@ def test_a_scope_reads_as_it_was_written(scope: scopes.Scope) -> None:
     assert scopes.parse(str(scope)) == scope
 
 
+@pytest.mark.parametrize("rest", ["app/:rw", "app/:r", "app:r", "app/", "a:b/:rw"])
+def test_a_relative_key_prefix_means_the_same_as_in_a_command(rest: str) -> None:
+    assert scopes.parse(f"kv:{rest}") == scopes.parse(f"kv:/kv/{rest}")
+
+
 @pytest.mark.parametrize(
     "text",
     [
@@ -25,7 +30,9 @@ def test_a_scope_reads_as_it_was_written(scope: scopes.Scope) -> None:
         "CFG",
         "cfg:/x:r",
         "cfg:x",
-        "kv:app:r",
+        "kv:ro",
+        "kv:app/:read",
+        "kv:" + "a" * 1021 + ":r",
         "kv:/a\n",
         "c f g",
         "kv:/" + "a" * 2000,
