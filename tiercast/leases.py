@@ -324,7 +324,7 @@ class Lock:
         return False
 
     def _report_obstacle(self, obstacle: str) -> None:
-        """Log ordinary keys that block the lock, because a caller without a timeout would wait for ever in silence."""
+        """Log other keys that block the lock, because a caller without a timeout would wait for ever in silence."""
         if obstacle and obstacle != self._obstacle:
             _LOG.warning("%s", obstacle)
         self._obstacle = obstacle

@@ -13,7 +13,7 @@ from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.client import api_client, polling, time_limits
 from coordinator.client.portable import runtimes
-from coordinator.support import wording
+from coordinator.support import key_names, wording
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
@@ -163,20 +163,38 @@ def is_contender(lock: str, item: kv.Item) -> bool:
     """Return whether a key below a lock's name stands for a client in the lock's queue. Such a key is named after its
     lease, which a few of etcd's client libraries write in decimal.
     """
-    prefix = lock_queue_prefix(lock)
-    return bool(item.lease) and item.name.endswith((f"{prefix}{item.lease:x}", f"{prefix}{item.lease}"))
+    return _lock_of(item) == key_names.absolute(lock_queue_prefix(lock))
+
+
+def _lock_of(item: kv.Item) -> str:
+    """Return the prefix of the queue in which a key stands for a client, or an empty string for an ordinary key."""
+    parent, _, last = item.name.rpartition("/")
+    return key_names.absolute(f"{parent}/") if item.lease and last in {f"{item.lease:x}", str(item.lease)} else ""
 
 
 def describe_obstacle(lock: str, queued: list[kv.Item]) -> str:
-    """Return an explanation if ordinary keys block a lock, or else an empty string."""
-    ordinary = [item for item in queued if not is_contender(lock, item)]
-    if not ordinary:
+    """Return an explanation if keys other than the lock's own queue block a lock, or else an empty string. Only keys
+    without a lease may be recommended for deletion, because a running program relies on each of the others.
+    """
+    others = [item for item in queued if not is_contender(lock, item)]
+    locks = [item.name for item in others if _lock_of(item)]
+    leased = [item.name for item in others if item.lease and not _lock_of(item)]
+    lasting = [item.name for item in others if not item.lease]
+    causes = [
+        f"{kind} ({wording.listing(map(wording.escape_line_breaks, names))})"
+        for kind, names in (
+            ("clients of other locks", locks),
+            ("keys with a live lease", leased),
+            ("ordinary keys that never expire", lasting),
+        )
+        if names
+    ]
+    if not causes:
         return ""
-    lifetime = "" if any(item.lease for item in ordinary) else ", which have no lease and never expire"
+    advice = "delete the keys that never expire" if lasting else "wait until they are released"
     return (
-        f"the lock {lock} is blocked by ordinary keys below its name{lifetime}: "
-        f"{wording.listing([wording.escape_line_breaks(item.name) for item in ordinary])}; "
-        "choose a lock name that has no keys below it, or delete those keys"
+        f"the lock {lock} is blocked by {' and '.join(causes)} below its name; "
+        f"choose a lock name that has no keys below it, or {advice}"
     )
 
 

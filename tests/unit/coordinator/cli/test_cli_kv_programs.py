@@ -121,6 +121,16 @@ def test_an_ordinary_key_that_blocks_a_lock_is_named(cli: terminal.Terminal) -> 
     assert (done.exit, "/kv/job/host" in done.stderr) == (6, True)
 
 
+@pytest.mark.parametrize(
+    ("key", "named"), [("/kv/job/sub/1f", "other locks"), ("/kv/job/job/31", "other locks"), ("/kv/job/host", "lease")]
+)
+def test_a_live_lock_or_leased_key_that_blocks_a_lock_is_not_recommended_for_deletion(cli, key, named):
+    live = Item(key=key, create_revision=40, lease=31)
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(live, OWN))}
+    done = cli.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
+    assert (done.exit, named in done.stderr and key in done.stderr, "delete" in done.stderr) == (6, True, False)
+
+
 @pytest.mark.parametrize(("command", "signalled"), [("lock", True), ("watch", True), ("lock", False)])
 def test_the_processes_that_a_command_started_are_stopped_with_it(cli, tmp_path, command, signalled):
     """A daemon in its own session survives only if the command exits on its own."""
