@@ -16,10 +16,11 @@ import pytest
 
 from bench.demo import addresses, cleanup, cluster, observe
 from coordinator import errors, limits
-from coordinator.client import api_client, https
+from coordinator.apitypes import kv
+from coordinator.client import api_client, https, key_requests
 from coordinator.host import contexts
 from tests.integration import two_site_cluster as clusters
-from tests.support import both_stores, files_in_use, loaded_commands
+from tests.support import both_stores, etcd_cluster, files_in_use, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
 
@@ -180,6 +181,33 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
             assert holder.wait(clusters.WAIT_S) == 3
     assert order.read_text().split() == ["begin", "end"] * 3
     pair.good("kv", "del", "copy/", "--prefix", "--yes")
+
+
+def test_the_keys_of_a_real_etcd_are_imported_byte_for_byte(pair: Pair, tmp_path: pathlib.Path) -> None:
+    values = {b"moved/text": b"1\r\n", b"/moved/bytes": bytes(range(256)), b"moved/\xff": b"2", b"moved/empty": b""}
+    with etcd_cluster.running(tmp_path / "etcd") as old:
+
+        def etcdctl(*words: str | bytes, value: bytes = b"") -> bytes:
+            command = ["etcdctl", f"--endpoints={old.endpoint('e0')}", "--command-timeout=60s", *words]
+            return subprocess.check_output(command, input=value, env={**os.environ, "ETCDCTL_API": "3"})
+
+        def imported(*options: str) -> Any:
+            (tmp_path / "keys").write_bytes(etcdctl("get", "", "--prefix", "-w", "json", *options))
+            return pair.world.run("kv", "import", str(tmp_path / "keys"), "--yes")
+
+        for key, value in values.items():
+            etcdctl("put", key, *(() if value else ("",)), value=value)
+        etcdctl("put", "moved/alive", "yes", "--lease", etcdctl("lease", "grant", "3600").split()[1])
+        done = imported()
+        assert (done.code, "4 keys written, 1 skipped" in done.stderr, "moved/alive" in done.stderr) == (0, True, True)
+        assert [imported(option).code for option in ("--keys-only", "--limit=2")] == [64, 64]
+    stored = {}
+    for prefix in ("moved/", "/kv//moved/"):
+        for line in pair.good("kv", "export", prefix).splitlines():
+            item = msgspec.json.decode(line, type=kv.Item)
+            stored[key_requests.key_bytes(item).removeprefix(b"/kv/")] = item.data
+        pair.good("kv", "del", prefix, "--prefix", "--yes")
+    assert stored == values
 
 
 def test_a_killed_mic_loses_no_acknowledged_put_and_its_watch_goes_on(pair: Pair) -> None:

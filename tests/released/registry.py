@@ -21,7 +21,7 @@ from coordinator.artifacts import release as artifact_release
 from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
-from coordinator.cli.commands.keys import kv_copy
+from coordinator.cli.commands.keys import kv_copy, kv_dumps
 from coordinator.client import api_client, https
 from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
@@ -425,6 +425,7 @@ NOT_STORED = {
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, review.ChangeOptions, plan._PrintOptions, parameters._Kind),
     "OpenID Connect": (provider._ErrorResponse,),
+    "exports of etcd and Consul": (kv_dumps._EtcdResponse, kv_dumps._ConsulKey),
     "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),

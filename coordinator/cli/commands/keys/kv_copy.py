@@ -2,7 +2,7 @@
 
 Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
 import validates the whole file before it writes anything. An import overwrites a key only if the key has not
-changed since the user confirmed the import.
+changed since the user confirmed the import. `kv_dumps` reads the formats of etcd and Consul.
 """
 
 import base64
@@ -17,10 +17,10 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_requests
+from coordinator.cli.commands.keys import kv_dumps, kv_requests
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
-from coordinator.support import decoding, redaction, wording
+from coordinator.support import decoding, key_names, redaction, wording
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put
@@ -65,7 +65,7 @@ def export(prefix: str) -> int:
                 leased += 1
                 continue
             count += 1
-            console.raw(msgspec.json.encode(_line(key_requests.key_bytes(item), item.data)).decode() + "\n")
+            console.raw(_format_line(key_requests.key_bytes(item), item.data))
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {printing.count(count, 'key')}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
@@ -79,21 +79,23 @@ def export(prefix: str) -> int:
 @options.yes
 @options.system
 def import_(source: str, *, dry_run: bool, yes: bool) -> int:
-    """Write the keys from a file that `tiercast kv export` created.
+    """Write the keys from an export of Tiercast, etcd or Consul.
+
+    FILE is the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`. The format is
+    recognised by its content. Warnings list what cannot be carried over, such as leases and flags. If a key from etcd
+    or Consul exceeds a limit, the other keys are written and the exit code is 3.
 
     The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
     changed. Outbox entries and reported keys are skipped, because only their servers write them.
     """
     console = session.current()
-    if source == "-":
-        pairs = _read(console.stdin)
-    else:
-        try:
-            with pathlib.Path(source).open("rb") as file:
-                pairs = _read(file)
-        except OSError as error:
-            raise errors.UsageError(f"cannot read {source}: {redaction.reason(error)}") from error
-    pairs = _without_server_keys(console, pairs)
+    dump = _read(console.stdin) if source == "-" else _read_file(source)
+    if not dump.values and not dump.skipped:
+        dump.warnings.append("the file contains no keys")
+    for text in (*dump.notes, *(f"warning: {warning}" for warning in dump.warnings)):
+        console.message(text)
+    code = exits.Exit.INVALID if dump.has_invalid_keys else exits.Exit.OK
+    pairs = _without_server_keys(console, [ImportEntry(key, value) for key, value in dump.values.items()])
     fresh, changed = _compare_with_store(console, pairs)
     same = len(pairs) - len(fresh) - len(changed)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
@@ -102,32 +104,42 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     if len(changed) > NAMED:
         console.message(f"  {wording.and_more(len(changed) - NAMED)}")
     if dry_run:
-        return exits.Exit.OK
+        return code
     if changed and not yes and not console.confirmed("overwrite these keys?"):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    written = 0
-    for batch in _batches([*fresh, *changed]):
-        _write(console, batch, written)
-        written += len(batch)
-    console.message(f"{printing.count(written, 'key')} written")
-    return exits.Exit.OK
+    _write_all(console, [*fresh, *changed])
+    summary = [f"{printing.count(len(fresh) + len(changed), 'key')} written"]
+    if skipped := dump.skipped + len(dump.values) - len(pairs):
+        summary.append(f"{skipped} skipped")
+    if dump.warnings:
+        summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
+    console.message(", ".join(summary))
+    return code
 
 
 # --- the file ---------------------------------------------------------------------------------------------------------
 
 
-def _line(key: bytes, value: bytes) -> Line:
+def _format_line(key: bytes, value: bytes) -> str:
+    """Return the line for a key. It has a value even if that is empty, because an import warns of a missing value."""
     try:
-        return Line(key.decode(), value.decode())
+        line = Line(key.decode(), value.decode())
     except UnicodeDecodeError:
-        return Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")
+        line = Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")
+    return msgspec.json.encode({"key": line.key, "value": ""} | msgspec.to_builtins(line)).decode() + "\n"
 
 
-def _read(source: BinaryIO) -> list[ImportEntry]:
-    """Parse a file that `tiercast kv export` wrote. If the file is invalid, raises `UsageError` with the number of
-    the first invalid line.
-    """
+def _read_file(path: str) -> kv_dumps.Dump:
+    try:
+        with pathlib.Path(path).open("rb") as file:
+            return _read(file)
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
+
+
+def _read(source: BinaryIO) -> kv_dumps.Dump:
+    """Parse a file in any of the formats. Raises `UsageError` if the file is invalid."""
     data = bytearray()
     while part := source.read(limits.KV_PAGE_BYTES):
         data += part
@@ -137,7 +149,13 @@ def _read(source: BinaryIO) -> list[ImportEntry]:
         text = decoding.document(bytes(data))
     except decoding.NotTextError as error:
         raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
+    return kv_dumps.parse(text) or _parse_lines(text)
+
+
+def _parse_lines(text: str) -> kv_dumps.Dump:
+    """Parse a file that `tiercast kv export` wrote. Raises `UsageError` with the number of the first invalid line."""
     pairs_by_key: dict[bytes, ImportEntry] = {}
+    without_value: list[bytes] = []
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
@@ -146,7 +164,11 @@ def _read(source: BinaryIO) -> list[ImportEntry]:
         if key in pairs_by_key:
             raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
         pairs_by_key[key] = pair
-    return list(pairs_by_key.values())
+        if not pair.value and "value" not in msgspec.json.decode(line):
+            without_value.append(pair.key)
+    dump = kv_dumps.Dump({pair.key: pair.value for pair in pairs_by_key.values()})
+    dump.warn(without_value, "the file gives no value for {}, so the value will be empty")
+    return dump
 
 
 def _parse_line(line: str, number: int) -> ImportEntry:
@@ -164,7 +186,7 @@ def _parse_line(line: str, number: int) -> ImportEntry:
     except (msgspec.MsgspecError, ValueError) as error:
         raise errors.UsageError(
             f"line {number} of the file is invalid: {redaction.reason(error)}",
-            hint="use the format that `tiercast kv export` writes",
+            hint="import the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
         raise errors.UsageError(f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)")
@@ -181,7 +203,7 @@ def _absolute_key(name: bytes, number: int) -> bytes:
     if not key.startswith(AREA):
         raise errors.NotAllowedError(
             f"the key {_name(key[:NAMED_BYTES])!r} on line {number} is not below /kv/",
-            hint="use a relative name such as app/leader, which means /kv/app/leader",
+            hint=key_names.leading_slash_hint(_name(key[:NAMED_BYTES])),
         )
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
@@ -249,10 +271,21 @@ def _compare_with_store(
     return fresh, changed
 
 
-def _write(console: session.Session, batch: Sequence[ImportEntry], before: int) -> None:
+def _write_all(console: session.Session, pairs: Sequence[ImportEntry]) -> None:
+    """Write the keys in batches. If a batch fails, say how many keys are known to be written, and raise its error."""
+    written = 0
+    for batch in _batches(pairs):
+        try:
+            _write(console, batch)
+        except errors.TiercastError:
+            console.message(f"the import stopped after writing {written} of {printing.count(len(pairs), 'key')}")
+            raise
+        written += len(batch)
+
+
+def _write(console: session.Session, batch: Sequence[ImportEntry]) -> None:
     """Write one batch of imported keys in a transaction. Raises `ConflictError` if one of the keys has changed
-    since the import compared it with the file. `before` is the number of keys already written, for the error
-    message.
+    since the import compared it with the file.
     """
     request = {
         "compare": [{"key": key_requests.to_base64(pair.key), "target": "mod", "number": pair.found} for pair in batch],
@@ -267,7 +300,7 @@ def _write(console: session.Session, batch: Sequence[ImportEntry], before: int) 
     }
     if not _txn(console, request).succeeded:
         raise errors.ConflictError(
-            f"another client changed a key during the import, so the import stopped after writing {before} of the keys",
+            "another client changed a key during the import",
             hint="run the import again; keys that were already written are skipped",
         )
 
