@@ -238,6 +238,9 @@ def _lines(folder: Folder) -> str:
     return markdown.table(("Line", "Tiercast", "etcd", "NATS", "Tiercast catches up after an outage"), rows)
 
 
+_CHANGE_TO = "A change to"
+
+
 class _Comparison(NamedTuple):
     task: str
     ours: str
@@ -250,7 +253,7 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
     """Yield the comparisons of the README. A comparison is left out if one of its systems was not measured."""
     ours, measured = folder.row(PRODUCT, tls=True), {one.system for one in folder.read(PRODUCT).revisions}
     for system in filter(measured.__contains__, ("etcd", "zookeeper", "nats")):
-        theirs, task = folder.row(PRODUCT, system), f"A change to {ours.kind.agents:,} servers"
+        theirs, task = folder.row(PRODUCT, system), f"{_CHANGE_TO} {ours.kind.agents:,} servers"
         yield _Comparison(task, _ms(ours), PEERS[system], _ms(theirs), ours.convergence_ms / theirs.convergence_ms)
     calls = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
     for name in ("put", "get", "watch", "lock"):
@@ -273,12 +276,13 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
 
 def _headline(folder: Folder) -> str:
     rows = [(one.task, one.ours, f"{one.peer}: {one.theirs}", f"{one.ratio:.2f}") for one in _compare(folder)]
-    full = _paragraph(
-        "In the rows about a change to many servers, the agents share one machine, so they neither check signatures "
-        "nor write to disk. With both, and with one disk for all agents, the change takes "
-        f"{_ms(folder.row(FULL, tls=True))}."
+    changes = sum(task.startswith(_CHANGE_TO) for task, *_ in rows)
+    rows.insert(changes, ("The same, with signatures and disk writes", _ms(folder.row(FULL, tls=True)), "-", "-"))
+    method = _paragraph(
+        "In the comparisons of a change to many servers, the agents share one machine, so they neither check "
+        "signatures nor write to disk. In the row with both, all agents share one disk."
     )
-    return f"{markdown.table(('Measurement', 'Tiercast', 'Other system', 'Ratio'), rows)}\n\n{full}"
+    return f"{markdown.table(('Measurement', 'Tiercast', 'Other system', 'Ratio'), rows)}\n\n{method}"
 
 
 def _draw_chart(folder: Folder, path: pathlib.Path) -> None:

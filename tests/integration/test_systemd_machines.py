@@ -48,10 +48,10 @@ def wait_for_shop(head_office):
     )
 
 
-def test_the_commands_of_the_readme_install_a_head_office_and_a_branch(machines, archive):
+def test_the_commands_of_the_guide_install_a_head_office_and_a_branch(machines, archive):
     head_office, n1 = machines
-    readme = (release_builds.CHECKOUT / "README.md").read_text(encoding="utf-8")
-    (commands,) = re.findall(r"```sh\n(python3 tiercast-.*?)```", readme, re.DOTALL)
+    guide = (release_builds.CHECKOUT / "docs/how-to/install.md").read_text(encoding="utf-8")
+    (commands,) = re.findall(r"```sh\n(python3 tiercast-[^`]*system\.yaml[^`]*)```", guide)
     head_office.receive(archive)
     # Nobody is there to confirm, and the apply reports with code 7 that n1 has not joined yet.
     commands = commands.replace("apply system.yaml", "apply system.yaml --yes || [ $? = 7 ]")
@@ -68,7 +68,7 @@ def test_the_python_example_of_the_readme_and_the_local_client_work_after_the_in
     head_office, n1 = machines
     readme = (release_builds.CHECKOUT / "README.md").read_text(encoding="utf-8")
     (commands,) = re.findall(r"```sh\n(tiercast python .*?)```", readme, re.DOTALL)
-    assert head_office.run(commands).startswith("hello at revision")
+    assert head_office.run(commands).startswith("hello at store revision")
     view = "import tiercast; print(tiercast.Local().view())"
     assert "shop" in n1.run(f"PYTHONPATH=/opt/tiercast/lib python3 -c '{view}'")
 

@@ -30,12 +30,10 @@ tiercast() { until command tiercast "$@"; do [ $? = 8 ] || return 1; done; }
 """
 """A person says a command again where a server has not begun to answer: on a busy machine that takes a while."""
 TYPED = {
-    "name [admin]: ": "\n",
-    "new password for admin: ": "correct horse battery\n",
-    "again: ": "correct horse battery\n",
+    "good morning": "\n",
     "[y/N] ": "y\n",
 }
-"""What the commands of the tour ask, and what a person answers."""
+"""What the commands of the tour ask or show, and what a person then types."""
 TYPED_PROGRAM = """
 from typing import assert_type
 import tiercast
@@ -131,14 +129,17 @@ def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -
 
 @pytest.mark.timeout(480)
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
-    blocks = TOUR.findall((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
+def test_the_readme_and_the_tour_work_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
+    pages = [(tree.ROOT / page).read_text(encoding="utf-8") for page in ("README.md", "docs/tutorial.md")]
+    assert "```\ntiercast dev -- bash\n```" in pages[1]
+    # A person stops the watch only after it has shown the change.
+    blocks = [block.replace("kill $!", "read -r; kill $!") for page in pages for block in TOUR.findall(page)]
     assert len(blocks) > 8
     script = short / "tour.sh"
     script.write_text(AGAIN + "".join(blocks).replace("/tmp/tour", f"{short}/tour"), encoding="utf-8")
     screen = process.Screen()
     running = subprocess.Popen(
-        ["bash", str(script)],
+        [installed / "tiercast", "dev", "--no-discovery", "--", "bash", script],
         cwd=short,
         env={**os.environ, "PATH": f"{installed}:{os.environ['PATH']}", **TOUR_ENVIRONMENT},
         stdin=screen.theirs,
@@ -154,7 +155,11 @@ def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pa
     assert running.returncode == 0, seen  # includes `status --exit-code`, so everything has converged
     assert re.findall(r"^(.*) from n1 at north\s*$", seen, re.MULTILINE) == ["Hello", "Good morning", "Hello"]
     assert "parked" in seen
-    assert "hello at revision" in seen
+    assert "hello at store revision" in seen
+    first, second = re.findall(r"^start (\d+)\s+^(?:.* is locked; .*\s+)?end\s*$", seen, re.MULTILINE)
+    assert int(first) < int(second)
+    assert "the report is done" in seen
+    assert '"server":"n1","site":"north","sync":"converged"' in seen
     assert "rollback to revision 2" in seen
     assert not (short / "tour").exists()
 

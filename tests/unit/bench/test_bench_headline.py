@@ -77,7 +77,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
     assert "| A change to 1,000 servers | 58 ms | ZooKeeper: 20 ms | 2.90 |" in readme
-    assert "takes 777 ms" in " ".join(readme.split())
+    assert "| 2.90 |\n| The same, with signatures and disk writes | 777 ms | - | - |" in readme
     assert re.findall(r">([\d.]+)</text>", (tmp_path / headline.CHART).read_text()) == re.findall(
         r"(?m)\| ([\d.]+) \|$", readme
     )
