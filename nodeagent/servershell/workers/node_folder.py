@@ -26,7 +26,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from coordinator.config import references, topology
-from coordinator.host import logs, safe_files
+from coordinator.host import error_count, logs, safe_files
 from coordinator.support import atomic_file, redaction
 from nodeagent.supervision import (
     active_state,
@@ -47,6 +47,8 @@ OWN = (
     "process.json",
     "process.json.new",
     control_group.FILE,
+    error_count.FILE,
+    f"{error_count.FILE}.new",
     orphans.RECORDS,
     ready_marks.FOLDER,
     "last-good",

@@ -10,7 +10,7 @@ import click
 import pytest
 
 from coordinator import errors
-from coordinator.host import settings
+from coordinator.host import error_count, settings
 from nodeagent.main import clean
 from nodeagent.roles.programs import program_files
 from nodeagent.servershell.workers import node_folder
@@ -217,3 +217,11 @@ def test_in_the_compatibility_mode_shared_data_stays_in_place_until_the_node_cha
     node_folder.remove(larger)
     assert not larger.exists()
     assert [data_of(layout, role)[0] for role in three] == ["newer keys"] * 3
+
+
+def test_the_count_of_connection_errors_does_not_keep_the_folder_of_a_removed_worker(tmp_path):
+    folder = tmp_path / "nodes" / "ws1@10.0.0.1"
+    folder.mkdir(parents=True)
+    error_count.write(str(folder), 0)
+    node_folder.remove(folder)
+    assert not folder.exists()
