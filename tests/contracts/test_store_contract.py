@@ -1,10 +1,12 @@
 """Tests the contract that every store backend must fulfil. `backends` lists the backends."""
 
 import asyncio
+import operator
 import pathlib
 import time
 from collections.abc import AsyncIterator
 
+import msgspec
 import pytest
 
 from coordinator import errors, limits
@@ -46,6 +48,44 @@ async def test_a_value_almost_as_large_as_a_request_to_etcd_is_stored(store):
     value = bytes(range(256)) * (6 * 1024 - 16)
     await store.commit(txn(commands.put(b"/large", value)))
     assert (await store.get(b"/large")).value == value
+
+
+@pytest.mark.parametrize("size_bytes", [256, 257, 300_000, 1_100_000])
+async def test_a_comparison_of_values_depends_neither_on_their_size_nor_on_how_they_were_written(store, size_bytes):
+    session = await store.open_session()
+    values = {b"/text": b"m" * size_bytes, b"/low": bytes(size_bytes), b"/marked": b"\0\xffR".ljust(size_bytes, b"m")}
+    puts = [commands.put(key, value) for key, value in values.items()]
+    for number, padding in enumerate((b"", bytes(1024 * 1024)), 1):
+        request = commands.RequestId(session, number, number)
+        await commit_until_resolved(store, commands.Txn((), (*puts, commands.put(b"/padding", padding)), (), request))
+        true, false = [], []
+        for key, value in (*values.items(), (b"/missing", None)):
+            for operand in (value or b"", (value or b"") + b"!", b""):
+                for relation, holds in zip(
+                    commands.Relation, (operator.eq, operator.ne, operator.lt, operator.gt), strict=True
+                ):
+                    compare = commands.Compare(key, commands.Target.VALUE, relation, operand)
+                    (true if value is not None and holds(value, operand) else false).append(compare)
+        cases = [((one,), True) for one in true] + [((one,), False) for one in false]
+        if size_bytes > 257:  # fewer cases, because each of them moves megabytes
+            cases = [case for case in cases if case[0][0].key == b"/text"]
+        else:
+            cases += [(tuple(true * 4), True), ((*true * 4, false[0]), False)]
+        for compares, expected in cases:
+            result = await store.commit(commands.Txn(compares, (commands.read(b"/a"),), (commands.delete(b"/a"),)))
+            assert (result.succeeded, len(result.responses)) == (expected, 1), (compares[0].key, compares[0].relation)
+
+
+async def test_a_large_value_is_swapped_once_if_it_still_equals_a_large_operand(store):
+    old, new, session = b"o" * 600_000, b"n" * 600_000, await store.open_session()
+    await commit_until_resolved(
+        store, commands.Txn((), (commands.put(b"/k", old),), (), commands.RequestId(session, 1))
+    )
+    swap = commands.Txn((commands.compare_value(b"/k", old),), (commands.put(b"/k", new),))
+    for number, expected in ((2, True), (2, True), (3, False)):
+        request = msgspec.structs.replace(swap, request=commands.RequestId(session, number))
+        assert (await commit_until_resolved(store, request)).succeeded is expected
+    assert (await store.get(b"/k")).version == 2
 
 
 async def commit_until_resolved(store: port.Store, request: commands.Txn) -> port.TxnResult:

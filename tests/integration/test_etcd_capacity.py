@@ -238,6 +238,31 @@ async def test_a_watch_that_falls_behind_the_history_misses_nothing(store, monke
     assert not store._watches
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_watches_from_before_a_restart_share_one_stream(cluster, is_compacted):
+    prefix = f"/restart-{is_compacted}"
+    async with await cluster.store(prefix) as before:
+        revisions = [(await before.commit(put(b"/busy"))).revision for _ in range(20)]
+        await before.commit(put(b"/w/0/"))
+        await before.commit(commands.Txn(success=(commands.delete(b"/w/0/"),)))
+        if is_compacted:
+            await before.compact(revisions[5])
+    async with await cluster.store(prefix) as store:
+        store.start_serving()
+        await store.watch(b"/busy").next()
+        last = (await store.commit(put(b"/busy"))).revision
+        await next_keys(store.watch(b"/busy", last), 1)
+        oldest = asyncio.ensure_future(store.watch(b"/busy", revisions[0]).next())
+        watches = [store.watch(b"/w/%d/" % number, revisions[19 - number % 10]) for number in range(100)]
+        waiting = [asyncio.ensure_future(next_keys(watch, 1)) for watch in watches[1:]]
+        assert await next_keys(watches[0], 2) == [b"/w/0/", b"/w/0/"]
+        assert ((await oldest).reset is not None) == is_compacted
+        assert not store._watches
+        await conditions.eventually(lambda: all(watch.revision >= last for watch in watches[1:]), within_s=WITHIN_S)
+        await store.commit(commands.Txn(success=tuple(commands.put(watch.prefix, b"") for watch in watches)))
+        assert await asyncio.gather(*waiting) == [[watch.prefix] for watch in watches[1:]]
+
+
 async def test_the_status_reuses_the_count_of_many_keys(store, monkeypatch):
     monkeypatch.setattr(etcd, "MANY_KEYS", 2)
     monkeypatch.setattr(etcd, "RECOUNT_S", 3600.0)

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.store import commands
 
 # Limit for keys, values and their encoding; etcd rejects requests of 1.5 MiB.
@@ -30,6 +30,9 @@ OPERATION_BYTES: Final = 32  # overhead per operation in etcd's log, in addition
 _MARK: Final = b"\x00\xff"
 _REFERENCE: Final = _MARK + b"R"
 _PLAIN: Final = _MARK + b"V"
+BELOW_REFERENCES: Final = _REFERENCE
+ABOVE_REFERENCES: Final = _MARK + b"S"
+"""Every reference sorts between these two, and no encoded value does."""
 _REFERENCE_BYTES: Final = len(_REFERENCE) + GROUP_BYTES + 2 + 4 + 4
 
 
@@ -80,7 +83,7 @@ def move_large_values_to_chunks(txn: commands.Txn, group: bytes) -> ChunkedTxn:
     Raises `TooLargeError` if it is too large even without those values.
     """
     operations = txn.success + txn.failure
-    if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:
+    if _size(txn, operations, limits.STORE_VALUE_BYTES) <= INLINE_BYTES:
         return ChunkedTxn(_map_values(txn, lambda put: encode_value(put.value)))
     large = {id(put): put for put in operations if isinstance(put, commands.Put) and len(put.value) > SMALL_BYTES}
     if _size(txn, operations, SMALL_BYTES) > INLINE_BYTES:

@@ -47,13 +47,17 @@ class Reader:
         """Read one key from etcd. Raises `NoQuorumError` if etcd is unavailable, or the corresponding error if etcd
         rejects the request.
         """
+        return (await self.get_stored(key))[1]
+
+    async def get_stored(self, key: bytes) -> tuple[messages.Item | None, port.KeyValue | None]:
+        """Like `get`, but first return the key in the form in which etcd stores it."""
         while True:
             result = await self._range({"key": self._root.to_etcd_key(key)})
             try:
                 items = await self.to_key_values(result.kvs, result.header.revision)
             except errors.ConflictError:  # compacted between the two reads: the value was replaced long ago
                 continue
-            return items[0] if items else None
+            return (result.kvs[0], items[0]) if items else (None, None)
 
     async def scan(self, wanted: RangeQuery) -> port.Scan:
         """Read a range of keys from etcd. Raises `ConflictError` if the revision is compacted or in the future. The

@@ -1,7 +1,8 @@
 """Serves all watches of a coordinator from one watch stream to etcd and a history of the recent changes.
 
-A watch costs no connection and no queue, because it only remembers where its next change is in the history. A watch
-that is older than the history uses a stream of its own until it has caught up.
+A watch costs no connection and no queue, because it only remembers where its next change is in the history. If watches
+are older than the history, one further stream extends the history backwards for all of them. A watch that is still too
+old after that uses a stream of its own until it has caught up.
 
 Invariants:
 
@@ -12,6 +13,7 @@ Invariants:
 import asyncio
 import bisect
 import collections
+import contextlib
 import itertools
 import operator
 from collections.abc import AsyncIterator, Callable
@@ -19,7 +21,6 @@ from typing import NamedTuple
 
 from coordinator import effects, errors, limits
 from coordinator.store import history, port
-from coordinator.store.backends.etcd import watcher
 
 
 class _Change(NamedTuple):
@@ -31,8 +32,13 @@ class _Change(NamedTuple):
 class SharedWatches:
     """The stream, the history, and the watches that follow them."""
 
-    def __init__(self, stream: watcher.EtcdWatch, open_own: Callable[..., port.Watch], clock: effects.Clock) -> None:
-        """`stream` watches the whole store. `open_own` opens a stream, with the arguments of `open`."""
+    def __init__(
+        self, open_shared: Callable[[int], port.Watch], open_own: Callable[..., port.Watch], clock: effects.Clock
+    ) -> None:
+        """`open_shared` opens a stream of the whole store from a revision. `open_own` opens a stream, with the
+        arguments of `open`.
+        """
+        self._open_shared = open_shared
         self.open_own = open_own
         self._clock = clock
         self._changes: list[_Change] = []
@@ -44,13 +50,20 @@ class SharedWatches:
         """Both are 0 until the stream has started."""
         self.error: errors.NoQuorumError | None = None
         """Why the stream has ended."""
-        self._stream = stream
+        self._floor = 0
+        """The history cannot be extended to before this revision."""
+        self._wanted: set[int] = set()
+        """The revisions before the history for which watches are waiting."""
+        self._extending: asyncio.Task[None] | None = None
+        self._stream = open_shared(0)
         self._task = asyncio.ensure_future(self._follow())
 
     async def close(self) -> None:
         """End the stream and all watches."""
-        self._task.cancel()
-        await asyncio.wait((self._task,))
+        tasks = [task for task in (self._task, self._extending) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
         self._end()
 
     def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "SharedWatch":
@@ -81,7 +94,56 @@ class SharedWatches:
 
     def compact(self, revision: int) -> None:
         """Treat the changes before a revision as unknown."""
-        self.oldest = max(self.oldest, revision)
+        self.oldest, self._floor = max(self.oldest, revision), max(self._floor, revision)
+
+    def extend_to(self, revision: int) -> bool:
+        """Start to extend the history back to a revision, and wake the watches when that has succeeded or failed.
+        Return False if it is not possible.
+        """
+        # A stream does not say when it has caught up, so only a change within the history can mark the end.
+        if revision < self._floor or self.revision < self.oldest:
+            return False
+        self._wanted.add(revision)
+        if self._extending is None or self._extending.done():
+            self._extending = asyncio.ensure_future(self._extend())
+        return True
+
+    async def _extend(self) -> None:
+        while self.error is None and (wanted := [one for one in self._wanted if self._floor <= one < self.oldest]):
+            try:
+                await self._fetch_from(min(wanted))
+            except errors.NoQuorumError:
+                self._floor = self.oldest  # the watches' own streams report the cause
+            self._wake_all()
+        self._wanted.clear()
+        self._wake_all()
+
+    async def _fetch_from(self, first: int) -> None:
+        """Prepend the changes from a revision to the history, or raise the floor above that revision."""
+        changes: list[_Change] = []
+        size_bytes, reached = 0, first - 1
+        with contextlib.closing(self._open_shared(first)) as stream:
+            while reached < self.oldest - 1:
+                batch = await stream.next()
+                older = [change for change in self._split(batch) if change.revision < self.oldest]
+                changes += older
+                size_bytes += sum(history.size(change.events) for change in older)
+                if batch.reset is not None:
+                    self._floor = max(self._floor, first + 1, batch.oldest)
+                elif self._size_bytes + size_bytes > limits.STORE_HISTORY_BYTES:
+                    self._floor = max(self._floor, first + 1, min(batch.revision, self.oldest))
+                if self._floor > first:
+                    return
+                reached = batch.revision
+        self._changes[:0] = changes
+        self._size_bytes += size_bytes
+        self.oldest = first
+
+    def _split(self, batch: port.Batch) -> list[_Change]:
+        now, by_revision = self._clock.monotonic(), operator.attrgetter("item.mod_revision")
+        return [
+            _Change(revision, tuple(events), now) for revision, events in itertools.groupby(batch.events, by_revision)
+        ]
 
     async def _follow(self) -> None:
         try:
@@ -105,17 +167,16 @@ class SharedWatches:
         if batch.reset is not None:
             self._wake_all()
             self._changes, self._size_bytes, self.oldest = [], 0, batch.revision + 1
-        now = self._clock.monotonic()
-        for revision, events in itertools.groupby(batch.events, operator.attrgetter("item.mod_revision")):
-            self._changes.append(change := _Change(revision, tuple(events), now))
+        for change in self._split(batch):
+            self._changes.append(change)
             self._size_bytes += history.size(change.events)
             changed = [event.item.key for event in change.events]
             prefixes = {(key[:length], False) for key in changed for length in self._lengths}
             for target in (*prefixes, *((key, True) for key in changed)):
                 for watch in self._watches.get(target, ()):
-                    watch.wake(revision)
+                    watch.wake(change.revision)
         self.revision = batch.revision
-        self._trim(now)
+        self._trim(self._clock.monotonic())
 
     def _trim(self, now: float) -> None:
         count = 0
@@ -124,7 +185,7 @@ class SharedWatches:
             or now - self._changes[count].received_at > limits.STORE_HISTORY_S
         ):
             self._size_bytes -= history.size(self._changes[count].events)
-            self.compact(self._changes[count].revision + 1)
+            self.oldest = max(self.oldest, self._changes[count].revision + 1)
             count += 1
         del self._changes[:count]
 
@@ -161,7 +222,8 @@ class SharedWatch:
         while not self._closed and shared.error is None:
             if self._own is not None and not self._needs_reset:
                 self._advance(self._own.revision)
-            if not self._pending or not shared.revision:
+            is_behind = not self._needs_reset and self._own is None and 0 < self._pending < shared.oldest
+            if not self._pending or not shared.revision or (is_behind and shared.extend_to(self._pending)):
                 self._woken = asyncio.get_running_loop().create_future()
                 await self._woken
             elif self._needs_reset or self._pending < shared.oldest:

@@ -11,6 +11,7 @@ Invariants:
 
 import asyncio
 import contextlib
+import functools
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
@@ -32,10 +33,12 @@ from coordinator.store.backends.etcd import (
     messages,
     reads,
     refusals,
+    shared_reads,
     shared_watches,
     space,
     status,
     transactions,
+    value_compares,
     watcher,
 )
 from coordinator.store.backends.raft.disk import snapshot
@@ -47,7 +50,7 @@ ID_BYTES: Final = 7  # random bytes of lease and session ids, which must fit etc
 LEASE_IDS: Final = 10**15
 STAGE_S: Final = 60  # TTL of chunks whose transaction has not committed yet; longer than any call
 TIDY_EVERY: Final = 16  # number of large transactions between two cleanups of unused chunks
-COMPARE_TRIES: Final = 32  # for a transaction with several groups of compares, whose keys keep changing
+COMPARE_TRIES: Final = 32  # for a transaction with assumptions or several groups of compares, whose keys keep changing
 # etcd counts keys one by one, and every standby requests the status twice a second, so a large count is reused.
 MANY_KEYS: Final = 10_000
 RECOUNT_S: Final = 30.0
@@ -76,6 +79,7 @@ class EtcdStore:
         self.gateway = gateway.Gateway(access.validate_credentials(used), clock)
         self._marks = history_marks.WriteCounterTracker(self.gateway, random)
         self._space = space.SpaceMonitor(self.gateway)
+        self._reads = shared_reads.SharedReads()
         self._lost = False
         self._access = used
         self._cluster = cluster
@@ -125,8 +129,8 @@ class EtcdStore:
         adapt to etcd's speed, and the watches share one stream.
         """
         self.gateway.latency = self.gateway.latency or latency.Latency()
-        stream = watcher.EtcdWatch(self, b"", 0, is_shared=True)
-        self._shared = shared_watches.SharedWatches(stream, self._open_stream, self.gateway.clock)
+        open_shared = functools.partial(watcher.EtcdWatch, self, b"", is_shared=True)
+        self._shared = shared_watches.SharedWatches(open_shared, self._open_stream, self.gateway.clock)
 
     @property
     def member(self) -> str:
@@ -136,7 +140,7 @@ class EtcdStore:
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> port.KeyValue | None:
-        return await (await self.ensure_connected()).reader.get(key)
+        return await self._reads.get(key, (await self.ensure_connected()).reader.get)
 
     async def scan(
         self,
@@ -182,7 +186,8 @@ class EtcdStore:
         if txn.request is not None and txn.request.number < txn.request.settled:
             raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
         parted = large_values.move_large_values_to_chunks(
-            txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES))
+            msgspec.structs.replace(txn, compare=value_compares.without_large_operands(txn.compare)),
+            bytes.fromhex(self._random.token(large_values.GROUP_BYTES)),
         )
         opened = await self._open_for_write()
         if size_bytes := _put_bytes(txn):
@@ -206,8 +211,12 @@ class EtcdStore:
     ) -> port.TxnResult:
         sending = _SEND[txn.request is not None or not _has_writes(txn)]
         for attempt in range(COMPARE_TRIES):
-            request = transactions.encode(parted, opened.ours, attempt)
-            with contextlib.suppress(refusals.FutureRevisionError):  # a compare of another group is false
+            compares, assumptions = await value_compares.translate(
+                txn.compare, opened.reader, opened.root, is_retry=attempt > 0
+            )
+            parted = msgspec.structs.replace(parted, txn=msgspec.structs.replace(parted.txn, compare=compares))
+            request = transactions.encode(parted, opened.ours, attempt, assumptions)
+            with contextlib.suppress(refusals.FutureRevisionError):  # an assumption or another group is false
                 answer = await self.gateway.call(messages.TXN, request, messages.Txn, sending)
                 break
         else:

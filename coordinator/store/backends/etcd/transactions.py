@@ -82,9 +82,14 @@ class DataLocation(msgspec.Struct, frozen=True):
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
-def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int = 0) -> messages.Message:
-    """Encode a transaction as an etcd request. `attempt` chooses the group of compares that selects the branch.
-    Raises `TooLargeError` if the transaction exceeds etcd's limits.
+def encode(
+    parted: large_values.ChunkedTxn,
+    location: DataLocation,
+    attempt: int = 0,
+    assumptions: Sequence[messages.Message] = (),
+) -> messages.Message:
+    """Encode a transaction as an etcd request. `attempt` chooses the group of compares that selects the branch. Both
+    branches assert the `assumptions`. Raises `TooLargeError` if the transaction exceeds etcd's limits.
     """
     txn, root = parted.txn, location.keys
     if len(txn.compare) > COMPARES:
@@ -113,9 +118,10 @@ def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int
         before = [_delete_obsolete_results_op(root, request)]
         records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
     clauses = [_compare(root, item) for item in txn.compare]
-    groups = [clauses[position : position + GROUP] for position in range(0, len(clauses), GROUP)] or [[]]
+    groups = _group_compares(clauses) or [[]]
+    assumed = [_assert_groups(_group_compares(assumptions), guard, internal_compares)] if assumptions else []
     compare = [*internal_compares, *groups.pop(attempt % len(groups))]
-    nested_limit = MAX_OPERATIONS - (WIDTH + 2)
+    nested_limit = MAX_OPERATIONS - (WIDTH + 2 + len(assumed))
     success = [
         *before,
         *fit_into_outer_txn(_encode_branch(txn.success, parted, root, records[0]), nested_limit),
@@ -126,16 +132,24 @@ def encode(parted: large_values.ChunkedTxn, location: DataLocation, attempt: int
     ]
     return {
         "compare": compare,
-        "success": [*success, _assert_groups(groups, guard)] if groups else success,
-        "failure": [*check_reads, {"request_txn": {"compare": internal_compares, "success": failure}}],
+        "success": [*success, *assumed, *([_assert_groups(groups, guard)] if groups else ())],
+        "failure": [*check_reads, *assumed, {"request_txn": {"compare": internal_compares, "success": failure}}],
     }
 
 
-def _assert_groups(groups: list[list[messages.Message]], key: bytes) -> messages.Message:
-    """Return an operation that makes etcd reject the whole request unless all compares in `groups` are true."""
+def _group_compares(clauses: Sequence[messages.Message]) -> list[list[messages.Message]]:
+    return [list(clauses[position : position + GROUP]) for position in range(0, len(clauses), GROUP)]
+
+
+def _assert_groups(
+    groups: list[list[messages.Message]], key: bytes, when: Sequence[messages.Message] = ()
+) -> messages.Message:
+    """Return an operation that makes etcd reject the whole request unless all compares in `groups` are true. The
+    operation does nothing if a compare in `when` is false, as for a request that was already executed.
+    """
     abort = {"request_range": {"key": key, "revision": _INT64}}
     assertions = [{"request_txn": {"compare": group, "failure": [abort]}} for group in groups]
-    return {"request_txn": {"success": assertions}}
+    return {"request_txn": {"compare": when, "success": assertions}}
 
 
 def fit_into_outer_txn(operations: list[messages.Message], room: int) -> list[messages.Message]:
