@@ -109,7 +109,7 @@ STORE_SESSIONS = 256  # sessions that track request ids; the least recently used
 STORE_REQUESTS = 64  # results remembered per session: as many as it may have pending
 STORE_HISTORY_S = 600.0  # how far back a watch may start, subject to the byte limit below
 STORE_HISTORY_REVISIONS = 4096  # changes that are kept regardless of their age
-STORE_HISTORY_BYTES = 64 * 1024 * 1024  # about 75,000 changes of small keys
+STORE_HISTORY_BYTES = 64 * 1024 * 1024  # about 75,000 events; a put with an idempotency record has three
 STORE_WATCH_EVENTS = 8192  # queued for one slow watcher, above the largest transaction; then the watch is reset
 STORE_WATCH_BYTES = 64 * 1024 * 1024
 
