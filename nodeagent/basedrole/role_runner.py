@@ -307,6 +307,9 @@ class RoleRunner:
         try:
             with scope:
                 await function()
+        except role.RoleRefusedError as error:
+            if not life.over:
+                self._report_result(events.RoleFailed(self.name, error.code, error.detail))
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a background task of a role raised an exception", role=self.name)
             if not life.over:

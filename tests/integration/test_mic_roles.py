@@ -298,6 +298,33 @@ def test_a_mic_that_comes_back_goes_on_where_it_was_and_a_lost_store_is_served_r
     anyio.run(main)
 
 
+def test_a_store_that_loads_slowly_is_opened_once_and_can_be_stopped_meanwhile(tmp_path, monkeypatch):
+    monkeypatch.setattr(mic, "START_S", 0.0)
+    open_store = mic.engine.open_store
+
+    async def main() -> None:
+        loaded, attempts = anyio.Event(), []
+
+        async def open_slowly(*arguments):
+            attempts.append(arguments)
+            await loaded.wait()
+            return await open_store(*arguments)
+
+        monkeypatch.setattr(mic.engine, "open_store", open_slowly)
+        async with first_server(tmp_path) as (c1, _):
+            stopped = mic.MicRole()
+            await stopped.start(core_params.MicParams(), c1.context("mic1", []))
+            await mic_world.until(lambda: attempts)
+            await stopped.stop()
+            async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as slow:
+                assert slow.report().health is role.Health.PROGRESSING
+                loaded.set()
+                await mic_world.until(lambda: slow.report().health is role.Health.HEALTHY)
+        assert len(attempts) == 2
+
+    anyio.run(main)
+
+
 def test_an_ic_whose_mic_is_away_serves_what_its_server_has_accepted_and_keeps_it(
     tmp_path: pathlib.Path,
 ) -> None:

@@ -63,6 +63,7 @@ POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
 MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet
 MOVES_S = 0.05  # while the store moves, and nothing can be changed
 COPY_ENDS_S = 5.0
+START_S = limits.READY_TIMEOUT_S / 3  # the longest that the role host waits for the store to load
 _ELSEWHERE = (
     leadership.LeadershipHeldError,
     leadership.DeposedError,
@@ -109,7 +110,7 @@ class MicRole:
         self._listeners = listener_health.ListenerHealth(set(connection_errors.Listener))
         self._direct: direct_server.Server | None = None
         self._reads: direct_listener.StandbyListener | None = None
-        self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
+        self._waits = role.Report(role.Health.PROGRESSING, "starting", "loading the store")
         self._other = names.ServerId(""), ""
         """The id and name of the server that was the leader at the last check."""
         self._met = False
@@ -125,6 +126,7 @@ class MicRole:
         """The servers whose site relays were connected when this instance was last the leader."""
         self._reopened = anyio.Event()
         self._campaign_lock = anyio.Lock()
+        self._loading: anyio.CancelScope | None = None
         self._over = False
 
     # --- the host -------------------------------------------------------------------------------------------------
@@ -150,15 +152,51 @@ class MicRole:
             )
             context.background(functools.partial(credentials.watch, local_state, layout))
             etcd_listener.import_in_advance(params)
-            with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
-                await self._open()
-            await self._campaign()
+            await self._load_in_background(endpoint)
         except errors.TiercastError as problem:
             raise server_state.to_role_error(problem, endpoint) from problem
-        context.background(self._run_leadership_loop)
-        context.background(self._keep_recording_leader_time)
-        context.background(self._run_store_tasks)
-        context.background(functools.partial(self._listeners.watch, context))
+
+    async def _load_in_background(self, endpoint: str) -> None:
+        """Open the store and campaign, and raise the errors of both. After `START_S`, return and let the work continue,
+        because the role host would abandon it, and the next attempt would be just as slow.
+        """
+        failures: list[Exception] = []
+        ended, is_awaited = anyio.Event(), True
+
+        async def load() -> None:
+            try:
+                await self._load()
+            except Exception as error:
+                if is_awaited:
+                    failures.append(error)
+                elif isinstance(error, errors.TiercastError):
+                    raise server_state.to_role_error(error, endpoint) from error
+                else:
+                    raise
+            finally:
+                ended.set()
+
+        self._context.background(load)
+        with anyio.move_on_after(START_S):
+            await ended.wait()
+        is_awaited = False
+        if failures:
+            raise failures[0]
+
+    async def _load(self) -> None:
+        async with self._campaign_lock:
+            with anyio.CancelScope() as self._loading:
+                if not self._over:
+                    await self._open()
+            if not self._over:
+                await self._campaign()
+        if not self._over:
+            context = self._context
+            context.changed()
+            context.background(self._run_leadership_loop)
+            context.background(self._keep_recording_leader_time)
+            context.background(self._run_store_tasks)
+            context.background(functools.partial(self._listeners.watch, context))
 
     async def _open(self) -> None:
         """Open the local store. Raises the same errors as `engine.open_store`."""
@@ -207,6 +245,8 @@ class MicRole:
         leadership.
         """
         self._over = True
+        if self._loading is not None:
+            self._loading.cancel()
         async with (
             self._campaign_lock
         ):  # a MIC that is becoming active finishes that first, and none becomes active after it

@@ -42,6 +42,7 @@ from coordinator.support import disk_thread, redaction
 
 SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
 SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup
+REPLAY_ENTRIES: Final = 1_000  # applied without a pause, which takes some tens of milliseconds
 KEEP_ENTRIES = 2_000  # entries retained for slow followers, so that they need no snapshot
 KEEP_BYTES: Final = 64 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
 # A leadership transfer takes two messages and two syncs. After this long, an election would be just as fast.
@@ -307,7 +308,7 @@ class Member:
             ):
                 next_batch = await self._start_batch()
         applied = self.machine.applied
-        self._perform(batch.after_sync)
+        await self._perform_with_pauses(batch.after_sync)
         if self._chunks_to_send or self._chunks_to_save:
             await self._transfer_chunks()
         self.machine.notify_change()
@@ -315,6 +316,16 @@ class Member:
             self._consider_snapshot()
         self._consider_level()
         return next_batch
+
+    async def _perform_with_pauses(self, outputs: Iterable[messages.Output]) -> None:
+        """Like `_perform`, but pause during a long replay, because a process without heartbeats would be killed."""
+        for output in outputs:
+            if type(output) is messages.Commit and len(output.entries) > REPLAY_ENTRIES:
+                for start in range(0, len(output.entries), REPLAY_ENTRIES):
+                    self.machine.commit(output.entries[start : start + REPLAY_ENTRIES])
+                    await asyncio.sleep(0)
+            else:
+                _PERFORM[type(output)](self, output)
 
     def _wake(self) -> None:
         if self._sleep is not None and not self._sleep.done():

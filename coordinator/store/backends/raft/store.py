@@ -355,7 +355,7 @@ async def _or_close(store: RaftStore, act: Awaitable[None]) -> None:
     try:
         await act
     except BaseException:
-        await store.close()
+        await asyncio.shield(store.close())  # a cancelled caller must not leave the directory locked
         raise
 
 

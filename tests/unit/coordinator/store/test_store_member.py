@@ -55,6 +55,21 @@ async def test_a_failing_sync_stops_the_member_and_the_outcome_is_unknown() -> N
     await running.member.close()
 
 
+async def test_other_tasks_run_while_a_long_journal_is_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member, "REPLAY_ENTRIES", 5)
+    disk = store_disk.FakeFiles()
+    running = Running(disk)
+    for number in range(30):
+        await running.commit(number)
+    await running.member.close()
+    restarted, seen = Running(disk).member, set()
+    while restarted.state.revision < 30:
+        seen.add(restarted.state.revision)
+        await asyncio.sleep(0)
+    await restarted.close()
+    assert len(seen) >= 6
+
+
 async def test_writes_are_rejected_without_effect_while_the_disk_is_full() -> None:
     disk = store_disk.FakeFiles()
     running = Running(disk)
