@@ -17,6 +17,7 @@ from coordinator.support import key_names, wording
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
+HELD_BYTES = 16 * 1024 * 1024  # of the pages that a command holds back, so that its read can start again
 FIRST_POLL_S = 1.0  # of a wait for a delivery, which then has a state to report if the coordinator stops responding
 
 Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
@@ -54,22 +55,39 @@ def _build_long_poll(
 
 
 class _PageCursor:
-    """Builds the requests for the pages of one read."""
+    """Builds the requests for the pages of one read, and holds the responses until the caller takes them."""
 
-    def __init__(self, wanted: dict[str, Any], limit: int | None = None, revision: int = 0) -> None:
-        self._query, self._left, self._revision = wanted, limit, revision
+    def __init__(self, wanted: dict[str, Any], limit: int | None, revision: int, *, keeps_bodies: bool) -> None:
+        self._keeps_bodies = keeps_bodies
+        self._first = wanted, limit, revision
+        self._query, self._left, self._revision = self._first
+        self._held: list[tuple[kv.Ranged, bytes]] = []
+        self._may_restart = not revision
+        self.read_bytes = 0
         self.has_ended = False
 
-    def request(self) -> api_client.Ask:
-        return get("keys", {"after": "", **self._query, "limit": self._left or 0, "revision": self._revision})
-
-    def accept(self, answer: api_client.Answer) -> kv.Ranged:
+    async def advance(self, send: Send) -> None:
+        """Read the next page. If the revision is gone and no page has been taken yet, start again."""
+        query = {"after": "", **self._query, "limit": self._left or 0, "revision": self._revision}
+        try:
+            answer = await send(get("keys", query))
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.ConflictError.code or not (self._may_restart and self._held):
+                raise
+            self._query, self._left, self._revision = self._first
+            self._held, self.read_bytes = [], 0
+            return
         page = answer.as_(kv.Ranged)
+        self._held.append((page, answer.body if self._keeps_bodies else b""))
+        self.read_bytes += len(answer.body)
         self._left = None if self._left is None else self._left - len(page.items)
         self.has_ended = not page.more or self._left == 0 or not page.items
         if not self.has_ended:
             self._query, self._revision = _next_page_query(self._query, page.items[-1]), page.revision
-        return page
+
+    def take(self) -> list[tuple[kv.Ranged, bytes]]:
+        held, self._held, self._may_restart = self._held, [], False
+        return held
 
 
 def pages(
@@ -78,17 +96,23 @@ def pages(
     """Read the keys that the query `wanted` selects, and yield each page with its raw response body. All pages are
     read at the same revision, and together they contain at most `limit` keys.
     """
-    cursor = _PageCursor(wanted, limit, revision)
+    cursor = _PageCursor(wanted, limit, revision, keeps_bodies=True)
     while not cursor.has_ended:
-        answer = client.call(cursor.request())
-        yield cursor.accept(answer), answer.body
+        runtimes.run(cursor.advance(_blocking_sender(client)))
+        if cursor.has_ended or cursor.read_bytes > HELD_BYTES:
+            yield from cursor.take()
+
+
+def read_all_blocking(client: api_client.Client, wanted: dict[str, Any]) -> kv.Ranged:
+    return runtimes.run(read_all(_blocking_sender(client), wanted))
 
 
 async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.Ranged:
-    """Return all keys that the query `wanted` selects, as of `revision` or of the current revision."""
-    cursor, read = _PageCursor(wanted, None, revision), []
+    """Return all keys that the query `wanted` selects, as of `revision` or of one revision during the call."""
+    cursor = _PageCursor(wanted, None, revision, keeps_bodies=False)
     while not cursor.has_ended:
-        read.append(cursor.accept(await send(cursor.request())))
+        await cursor.advance(send)
+    read = [page for page, _body in cursor.take()]
     return kv.Ranged(revision=read[0].revision, items=tuple(item for page in read for item in page.items))
 
 

@@ -217,6 +217,15 @@ class Replicated(Protocol):
         ...
 
 
+@runtime_checkable
+class Paging(Protocol):
+    """The additional interface of a store whose history is short, and which therefore keeps a revision for its reader."""
+
+    def note_page(self, revision: int, *, is_first: bool, is_last: bool) -> None:
+        """Note that a page has been read. Until the last page, a scan with `after` normally still finds `revision`."""
+        ...
+
+
 class Space(msgspec.Struct, frozen=True):
     """The size of an external store's database. The store rejects all writes once the file reaches the quota."""
 

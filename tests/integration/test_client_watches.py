@@ -1,9 +1,10 @@
-"""The watches of all Python clients: batches for a slow program, and closing from another thread."""
+"""The watches of all Python clients: batches, closing from another thread, the first read and previous values."""
 
 import asyncio
 import collections.abc
 import concurrent.futures
 import contextlib
+import itertools
 import json
 import socket
 import threading
@@ -11,10 +12,11 @@ import threading
 import pytest
 
 import tiercast
+from coordinator import limits
 from coordinator.client import portable
 from coordinator.client.portable import runtimes
 from tests.support import conditions, direct_world
-from tiercast import aio, direct
+from tiercast import aio, direct, transport
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S
@@ -154,6 +156,55 @@ def test_an_asyncio_watch_is_still_a_generator_and_another_task_can_end_it(syste
             await client.watch("kept").athrow(KeyError())
 
     asyncio.run(use())
+
+
+# --- reads in pages ---------------------------------------------------------------------------------------------------
+
+
+def compact(system):
+    revision = system.client().put("other", "")
+    system.portal.call(system.mic.ctx.store.compact, revision)
+
+
+def interfere_after_each_page(client, monkeypatch, interfere):
+    read_page = transport.Transport.read
+
+    async def read_and_interfere(api, request):
+        answer = await read_page(api, request)
+        interfere()
+        return answer
+
+    monkeypatch.setattr(limits, "KV_PAGE_KEYS", 2)
+    monkeypatch.setattr(transport.Transport, "read", read_and_interfere)
+    write_all(client, "first")
+
+
+def write_all(client, value):
+    client.txn(success=[tiercast.Put(f"paged/{number}", value) for number in range(7)])
+
+
+@on_both_paths
+@pytest.mark.parametrize("built_in", [False, True], ids=["memory", "built-in"])
+def test_a_read_in_pages_finishes_although_each_page_loses_the_history(tmp_path, monkeypatch, path, built_in):
+    with direct_world.running(tmp_path, built_in=built_in) as system:
+        client, pages = system.client(path=path), itertools.count()
+
+        def interfere():
+            assert next(pages) < 4
+            write_all(client, "later")
+            compact(system)
+
+        interfere_after_each_page(client, monkeypatch, interfere)
+        changes = next(client.watch("paged/", prefix=True))
+        assert [event.item.text for event in changes.events] == ["first"] * 7
+        assert system.world.store._replica._paged_reads.keys_at(changes.revision) is None
+
+
+def test_a_read_in_pages_starts_again_if_the_store_has_not_kept_its_revision(system, monkeypatch):
+    client, pages = system.client(), itertools.count()
+    monkeypatch.setattr(system.world.store, "note_page", lambda *_, **__: None)
+    interfere_after_each_page(client, monkeypatch, lambda: next(pages) or (write_all(client, "later"), compact(system)))
+    assert [item.text for item in client.get_prefix("paged/")] == ["later"] * 7
 
 
 # --- local watches ----------------------------------------------------------------------------------------------------

@@ -147,6 +147,10 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
     items = [item for item in page.items if not exact or item.key == exact]
     fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
+    # A caller with a small limit, such as the web UI, may never ask for the next page.
+    is_paged = (more or after) and not 0 < request.limit <= limits.KV_PAGE_KEYS
+    if is_paged and not prefix.startswith(ack_keys.PREFIX) and isinstance(store := access.space.store, port.Paging):
+        store.note_page(page.revision, is_first=not after, is_last=not more)
     reporters = access.reporters(item.key for item in items[:fitting]) or msgspec.UNSET
     return kv_types.Ranged(
         revision=page.revision, items=_items(items[:fitting], request), more=more, reporters=reporters

@@ -46,6 +46,9 @@ class MemoryStore:
         self.tick()
         return self._replica.scan(watch.ScanQuery(prefix, limit, after, between), revision)
 
+    def note_page(self, revision: int, *, is_first: bool, is_last: bool) -> None:
+        self._replica.note_page(revision, is_first=is_first, is_last=is_last)
+
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
         self.tick()

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Final, Self
 
 from coordinator import errors
-from coordinator.store import commands, mvcc, port, watch
+from coordinator.store import commands, mvcc, paged_reads, port, tree, watch
 
 _REFUSALS: Final[Mapping[str, type[errors.TiercastError]]] = {
     "lease_gone": errors.NotFoundError,
@@ -39,6 +39,7 @@ class Replica:
     def __init__(self, state: mvcc.State) -> None:
         self.state = state
         self.hub = watch.WatchHub(state)
+        self._paged_reads = paged_reads.PagedReads()
         self._watches: dict[watch.Watcher, LiveWatch] = {}
         self._closed = False
 
@@ -51,6 +52,7 @@ class Replica:
     def advance(self, state: mvcc.State, result: mvcc.Result, now: float) -> None:
         """Take over what `mvcc.apply` has returned for the current state and the next committed command."""
         self.state = state
+        self._paged_reads.expire(now)
         if isinstance(result, mvcc.Applied):
             for watcher in self.hub.publish(state, result.events, now):
                 self._watches[watcher].wake()
@@ -67,10 +69,23 @@ class Replica:
         """
         if revision in (0, self.state.revision):
             return watch.scan(self.state, wanted)
-        keys = self.hub.history.keys_at(revision)
+        keys = self._keys_at(revision) if wanted.after else self.hub.history.keys_at(revision)
         if keys is None:
             raise port.unreadable_revision_error(revision, is_future=revision > self.state.revision)
         return watch.scan_keys(keys, revision, wanted)
+
+    def _keys_at(self, revision: int) -> tree.Tree[port.KeyValue] | None:
+        if revision == self.state.revision:
+            return self.state.keys
+        kept = self._paged_reads.keys_at(revision)
+        return self.hub.history.keys_at(revision) if kept is None else kept
+
+    def note_page(self, revision: int, *, is_first: bool, is_last: bool) -> None:
+        """Implement `port.Paging`."""
+        if is_last and not is_first:
+            self._paged_reads.release(revision)
+        elif not is_last and (keys := self._keys_at(revision)) is not None:
+            self._paged_reads.keep(revision, keys, self.state, is_first=is_first)
 
     def open_watch(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "LiveWatch":
         """Open a watch. The caller must close it."""

@@ -379,9 +379,9 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket:
 def _current_and_later_events(console: session.Session, key: str, *, prefix: bool) -> Iterator[apitypes_kv.Event]:
     """Yield a `put` for each current key, and then every change after the revision at which the keys were read."""
     query = {"key": key, "prefix": prefix}
-    pages = kv_requests.retry(console, lambda: [page for page, _ in key_requests.pages(console.client(), query)])
-    yield from (apitypes_kv.Event(type="put", item=item) for page in pages for item in page.items)
-    yield from _events(console, key, pages[0].revision + 1, prefix=prefix, reread=True)
+    current = kv_requests.retry(console, lambda: key_requests.read_all_blocking(console.client(), query))
+    yield from (apitypes_kv.Event(type="put", item=item) for item in current.items)
+    yield from _events(console, key, current.revision + 1, prefix=prefix, reread=True)
 
 
 def _events(
@@ -402,8 +402,7 @@ def _current(console: session.Session, key: str, revision: int, *, prefix: bool)
     """Return the current values of the watched keys as `put` events, for a watch that has missed changes. If the
     watch is for a single key that no longer exists, return a `delete` event.
     """
-    pages = key_requests.pages(console.client(), {"key": key, "prefix": prefix})
-    items = [item for page, _ in pages for item in page.items]
+    items = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix}).items
     if not items and not prefix:
         deleted = apitypes_kv.Item(key=key, mod_revision=revision)
         return (apitypes_kv.Event(type="delete", item=deleted),)

@@ -8,6 +8,7 @@ import yaml
 
 from coordinator import errors
 from coordinator.apitypes import base, kv
+from coordinator.client import key_requests
 from tests.support import terminal
 
 Verb = base.Verb
@@ -41,7 +42,20 @@ def test_pages_are_printed_as_one_object(cli, sizes):
         assert cli.run("kv", "get", "--prefix", "-o", form).out == text
 
 
-def test_a_page_is_printed_before_the_next_one_is_read(cli):
+def test_a_read_starts_again_if_its_revision_is_compacted_unless_the_user_has_chosen_it(cli):
+    current = kv.Ranged(revision=12, items=(kv.Item(key="/kv/new"),))
+    script = (pages(2, 1)[0], base.Problem("conflict", "revision 9 is compacted"), current)
+    for command in (("get", "--prefix", "-o", "json"), ("export",)):
+        cli.system.answers[Verb.KV_GET] = list(script)
+        done = cli.run("kv", *command)
+        assert (done.exit, "/kv/0/0" in done.out, "/kv/new" in done.out) == (0, False, True)
+        assert (cli.system.request(Verb.KV_GET).revision, cli.system.request(Verb.KV_GET).after) == (0, "")
+    cli.system.answers[Verb.KV_GET] = list(script)
+    assert cli.run("kv", "get", "--prefix", "--rev", "9").exit == 4
+
+
+def test_a_page_of_a_large_read_is_printed_before_the_next_one_is_read(cli, monkeypatch):
+    monkeypatch.setattr(key_requests, "HELD_BYTES", 10)
     cli.system.answers[Verb.KV_GET] = [pages(2, 1)[0], errors.ConflictError("compacted")]
     done = cli.run("kv", "get", "--prefix", "-o", "json")
     assert (done.exit, "/kv/0/0" in done.out) == (4, True)
