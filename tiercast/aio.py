@@ -242,11 +242,13 @@ class Client:
             stop.set_result(None)
             await asyncio.gather(waiting, return_exceptions=True)
 
-    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> aio_closable.Watch[client.Changes]:
+    def watch(
+        self, key: str, *, prefix: bool = False, revision: int = 0, previous: bool = False
+    ) -> aio_closable.Watch[client.Changes]:
         """Yield the current keys and then their changes. This is the asyncio form of `tiercast.Client.watch`."""
 
         async def follow() -> AsyncGenerator[client.Changes, None]:
-            with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+            with contextlib.closing(watches.Watch(key, revision, prefix=prefix, previous=previous)) as watch:
                 while True:
                     yield await watch.next(self._api)
 
@@ -347,14 +349,14 @@ class Local:
     ) -> list[kv.LocalWrite]:
         return await local.send_many(agent.Sending(_ASYNCIO, self.blocking.path, 0.0, retry), prefix, entries)
 
-    def watch(self, key: str, *, prefix: bool = False) -> aio_closable.Watch[kv.LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False, previous: bool = False) -> aio_closable.Watch[kv.LocalChanges]:
         """Yield the current published keys and then their changes. This is the asyncio form of
         `tiercast.Local.watch`.
         """
 
         async def follow() -> AsyncGenerator[kv.LocalChanges, None]:
             transactions.check_key(key)
-            changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix)
+            changes = agent.Watch(_ASYNCIO, self.blocking.path, key, prefix=prefix, previous=previous)
             with contextlib.closing(changes), local_socket.converting_errors():
                 while True:
                     yield items.name_batch_keys(msgspec.json.decode(await changes.next(), type=kv.LocalChanges))

@@ -78,7 +78,9 @@ class Client:
         """
         return runtimes.run(operations.txn(self._api, compare, success, failure))
 
-    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> closable.Watch[Changes]:
+    def watch(
+        self, key: str, *, prefix: bool = False, revision: int = 0, previous: bool = False
+    ) -> closable.Watch[Changes]:
         """Watch a key or a prefix, and yield batches of changes.
 
         The first batch contains all current keys and has `reset` set. If `revision` is given, that batch is
@@ -87,23 +89,25 @@ class Client:
         The watch resumes after any outage. If the changes that it missed are no longer stored, the watch again
         yields all current keys with `reset` set.
 
+        With `previous`, each event outside a reset has the key as it was before the change, or None for a new key.
+
         The watch is a generator and a context manager. Any thread can end it with its `close` or the client's.
         """
 
         def follow(runtime: runtimes.Runtime) -> Generator[Changes, None, None]:
-            with contextlib.closing(watches.Watch(key, revision, prefix=prefix)) as watch:
+            with contextlib.closing(watches.Watch(key, revision, prefix=prefix, previous=previous)) as watch:
                 while True:
                     yield runtimes.run(watch.next(self._api.on(runtime)))
 
         return closable.Watch(self, follow)
 
-    def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
+    def poll(self, key: str, *, prefix: bool = False, revision: int = 0, previous: bool = False) -> Changes | None:
         """Wait for one batch of changes with a single long poll.
 
         Without `revision`, return the current keys immediately. If no coordinator responds, pause briefly and
         return None.
         """
-        return runtimes.run(operations.poll(self._api, key, prefix=prefix, revision=revision))
+        return runtimes.run(operations.poll(self._api, key, prefix=prefix, revision=revision, previous=previous))
 
     def wait_published(self, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:
         """Wait until every reachable server has stored a change of a published key, but for at most `timeout`

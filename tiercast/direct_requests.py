@@ -62,9 +62,11 @@ def get(key: object) -> Request | None:
         return None
 
 
-def stream(key: str, revision: int, *, prefix: bool) -> Request | None:
+def stream(key: str, revision: int, *, prefix: bool, previous: bool = False) -> Request | None:
     """Return the request that streams a watch, or None if the watch must use long polls."""
-    poll = translate(key_requests.get("watch", {"key": key, "prefix": prefix, "revision": revision}))
+    poll = translate(
+        key_requests.get("watch", key_requests.watch_query(key, revision, prefix=prefix, previous=previous))
+    )
     return None if poll is None else Request(frames.STREAM, poll.body)
 
 

@@ -28,7 +28,12 @@ def name_listing_keys(listing: _Listing) -> _Listing:
 
 def name_batch_keys(batch: _Batch) -> _Batch:
     """Return a batch of changes with the names of its keys."""
-    events = tuple(msgspec.structs.replace(event, item=with_name(event.item)) for event in batch.events)
+    events = tuple(
+        msgspec.structs.replace(
+            event, item=with_name(event.item), previous=event.previous and with_name(event.previous)
+        )
+        for event in batch.events
+    )
     return msgspec.structs.replace(batch, events=events)
 
 

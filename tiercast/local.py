@@ -38,14 +38,15 @@ class Local:
         """Return a key with its value, or None if it does not exist."""
         return next(iter(self.read(key).items), None)
 
-    def watch(self, key: str, *, prefix: bool = False) -> closable.Watch[kv.LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False, previous: bool = False) -> closable.Watch[kv.LocalChanges]:
         """Watch published keys, and yield batches of changes. The first batch contains all current keys and has
-        `reset` set. The watch continues after a restart of the server agent.
+        `reset` set. The watch continues after a restart of the server agent. With `previous`, each event outside a
+        reset has the key as this watch has last reported it.
         """
         transactions.check_key(key)
 
         def follow(runtime: runtimes.Runtime) -> Generator[kv.LocalChanges, None, None]:
-            for batch in local_socket.watch(self.path, key, prefix=prefix, runtime=runtime):
+            for batch in local_socket.watch(self.path, key, prefix=prefix, runtime=runtime, previous=previous):
                 yield items.name_batch_keys(batch)
 
         return closable.Watch(self, follow)

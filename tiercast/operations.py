@@ -102,11 +102,13 @@ async def txn(
     return msgspec.structs.replace(done, responses=tuple(map(items.name_listing_keys, responses)))
 
 
-async def poll(api: transport.Transport, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
+async def poll(
+    api: transport.Transport, key: str, *, prefix: bool = False, revision: int = 0, previous: bool = False
+) -> Changes | None:
     transactions.check_key(key)
     try:
         if revision:
-            batch = await key_requests.poll_changes(api.once().read, key, revision, prefix=prefix)
+            batch = await key_requests.poll_changes(api.once().read, key, revision, prefix=prefix, previous=previous)
             if not batch.reset:
                 return Changes(batch.revision, items.name_batch_keys(batch).events)
         current = await _read(api, key, prefix=prefix)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from coordinator import errors
 from coordinator.apitypes import kv
-from coordinator.client import api_client
+from coordinator.client import api_client, key_requests
 from tiercast import direct, direct_connection, direct_requests, items, operations, transactions, transport
 
 RESUME_S = 120.0  # the coordinator counts the streams of a broken connection for up to 85 s
@@ -18,10 +18,18 @@ class Watch:
     or repeated when the path changes.
     """
 
-    def __init__(self, key: str, revision: int, *, prefix: bool, on_outage: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        key: str,
+        revision: int,
+        *,
+        prefix: bool,
+        previous: bool = False,
+        on_outage: Callable[[], None] = lambda: None,
+    ) -> None:
         transactions.check_key(key)
         self._on_outage = on_outage
-        self._key, self._prefix, self._revision = key, prefix, revision
+        self._key, self._prefix, self._revision, self._previous = key, prefix, revision, previous
         self._stream: tuple[direct_connection.Connection, direct_connection.Exchange] | None = None
         self._disconnected_at = -math.inf
         self._is_on_standby = False
@@ -64,7 +72,9 @@ class Watch:
                 if is_allowed and self._stream is not None:
                     return await self._read_stream(api, *self._stream, wait_s)
         self.close()
-        changes = await operations.poll(api, self._key, prefix=self._prefix, revision=self._revision)
+        changes = await operations.poll(
+            api, self._key, prefix=self._prefix, revision=self._revision, previous=self._previous
+        )
         if changes is None:
             self._on_outage()
         return changes
@@ -76,7 +86,9 @@ class Watch:
                 return
             self._on_outage()
             await api.pause()
-        if self._revision and (request := direct_requests.stream(self._key, self._revision, prefix=self._prefix)):
+        if self._revision and (
+            request := direct_requests.stream(self._key, self._revision, prefix=self._prefix, previous=self._previous)
+        ):
             self._stream = connection, connection.start(request)
 
     async def _connection(
@@ -115,7 +127,7 @@ class Watch:
                 self._needs_active = True
                 return None
             if not transport.is_temporary(error):
-                raise transport.to_typed_error(error) from None
+                raise key_requests.explain_watch_error(transport.to_typed_error(error)) from None
             if api_client.code_of(error) == errors.NoCoordinatorError.code:
                 connection.retire()
             await api.pause()

@@ -156,7 +156,7 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     repeated: bool = False
 
 
-class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Requests the changes to a key or prefix, starting at the store revision `revision`, or from now on if
     `revision` is 0. The response is sent as soon as there is a change, or after `wait_s` seconds.
     """
@@ -165,13 +165,17 @@ class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     prefix: bool = False
     revision: int = 0
     wait_s: float = 0.0
+    previous: bool = False
+    """Add the key's previous value to each event. If a previous value is no longer stored, the response is a reset."""
 
 
-class Event(msgspec.Struct, frozen=True, kw_only=True):
+class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A change to one key. For a deletion, the item contains only the key and the revision."""
 
     type: Annotated[str, decoding.open_enum("put", "delete")]
     item: Item
+    previous: Item | None = None
+    """The key before the change, if the watch has requested it and the key existed."""
 
 
 class Watched(msgspec.Struct, frozen=True, kw_only=True):

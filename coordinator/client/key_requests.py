@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import kv
+from coordinator.apitypes import kv, unsupported
 from coordinator.client import api_client, polling, time_limits
 from coordinator.client.portable import runtimes
 from coordinator.support import key_names, wording
@@ -130,16 +130,36 @@ def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
         return {**wanted, "key": to_base64(prefix), "after": to_base64(after), "encoding": "base64"}
 
 
-async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool) -> kv.Watched:
+def watch_query(key: str, revision: int, *, prefix: bool, previous: bool) -> dict[str, object]:
+    """Return the parameters of a watch. An older system would reject `previous` even if it is false."""
+    return {"key": key, "prefix": prefix, "revision": revision} | ({"previous": True} if previous else {})
+
+
+def explain_watch_error(error: errors.TiercastError) -> errors.TiercastError:
+    """Return the error of a watch, or a clearer one if the system does not know `previous`."""
+    cause = unsupported.parse_error_detail(error.message)
+    if cause is None or cause.name != "previous":
+        return error
+    return errors.RefusedError(
+        "the system runs an older version that cannot add previous values to a watch", hint=api_client.OLDER
+    )
+
+
+async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool, previous: bool = False) -> kv.Watched:
     """Send one long poll for the changes of a key or prefix, starting at `revision`. If `revision` is 0, the
     response comes immediately and only reports the current revision.
     """
-    wanted = {"key": key, "prefix": prefix, "revision": revision}
-    return (await send(_build_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
+    wanted = watch_query(key, revision, prefix=prefix, previous=previous)
+    try:
+        return (await send(_build_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
+    except errors.TiercastError as error:
+        raise explain_watch_error(error) from error.__cause__
 
 
-def poll_changes_blocking(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
-    return runtimes.run(poll_changes(_blocking_sender(client), key, revision, prefix=prefix))
+def poll_changes_blocking(
+    client: api_client.Client, key: str, revision: int, *, prefix: bool, previous: bool = False
+) -> kv.Watched:
+    return runtimes.run(poll_changes(_blocking_sender(client), key, revision, prefix=prefix, previous=previous))
 
 
 async def wait_for_delivery(

@@ -98,12 +98,13 @@ def watch(
     prefix: bool,
     on_outage: Callable[[str], None] = lambda _reason: None,
     runtime: runtimes.Runtime = runtimes.BLOCKING,
+    previous: bool = False,
 ) -> Iterator[kv.LocalChanges]:
     """Yield the changes of published keys that the server agent reports. Once the agent has responded for the first
     time, the watch reconnects automatically whenever the agent restarts.
     """
     with converting_errors():
-        for line in agent.watch(place, key, prefix=prefix, on_outage=on_outage, runtime=runtime):
+        for line in agent.watch(place, key, prefix=prefix, previous=previous, on_outage=on_outage, runtime=runtime):
             yield msgspec.json.decode(line, type=kv.LocalChanges)
 
 

@@ -219,7 +219,7 @@ class Replicated(Protocol):
 
 @runtime_checkable
 class Paging(Protocol):
-    """The additional interface of a store whose history is short, and which therefore keeps a revision for its reader."""
+    """The additional interface of a store that keeps a revision beyond its short history while it is being read."""
 
     def note_page(self, revision: int, *, is_first: bool, is_last: bool) -> None:
         """Note that a page has been read. Until the last page, a scan with `after` normally still finds `revision`."""

@@ -15,6 +15,8 @@ import tiercast
 from coordinator import limits
 from coordinator.client import portable
 from coordinator.client.portable import runtimes
+from coordinator.mic import dispatch
+from coordinator.mic.kv import previous_values
 from tests.support import conditions, direct_world
 from tiercast import aio, direct, transport
 
@@ -114,18 +116,18 @@ def test_a_watch_can_be_closed_while_the_server_is_frozen(system, read, is_async
 
 
 def test_a_watch_can_be_closed_while_a_name_lookup_hangs(system, read, monkeypatch):
-    asked, may_end = threading.Event(), threading.Event()
+    started, may_end = threading.Event(), threading.Event()
 
     def look_up(*_arguments, flags=0, **_options):
         if not flags:
-            asked.set()
+            started.set()
             may_end.wait()
         raise socket.gaierror
 
     client = tiercast.Client(servers="localhost:1", ca=system.ca)
     client._api.channel = None
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    close_while_reading(read, client.watch("a"), asked.is_set, client)
+    close_while_reading(read, client.watch("a"), started.is_set, client)
     may_end.set()
 
 
@@ -156,6 +158,75 @@ def test_an_asyncio_watch_is_still_a_generator_and_another_task_can_end_it(syste
             await client.watch("kept").athrow(KeyError())
 
     asyncio.run(use())
+
+
+# --- previous values --------------------------------------------------------------------------------------------------
+
+
+def describe(events):
+    return [(event.type, event.item.key[-1], event.previous and event.previous.data) for event in events]
+
+
+@on_both_paths
+@with_both_clients
+def test_a_watch_can_ask_for_previous_values(system, read, path, is_asyncio):
+    writer = system.client()
+    writer.txn(success=[tiercast.Put(f"was/{name}", name) for name in "abcde"])
+    first = writer.put("was/a", b"\xff")
+    writer.txn(success=[tiercast.Put("was/a", ""), tiercast.Delete("was/b"), tiercast.Put("was/e", "5")])
+    writer.put("was/b", "new")
+    writer.delete("was/", prefix=True)
+    client = connect(system, path, is_asyncio)
+    events = read(client.watch("was/", prefix=True, revision=first, previous=True)).events
+    assert describe(events) == [
+        ("put", "a", b"a"),
+        *[("put", "a", b"\xff"), ("delete", "b", b"b"), ("put", "e", b"e")],
+        ("put", "b", None),
+        *[("delete", name, old) for name, old in zip("abcde", (b"", b"new", b"c", b"d", b"5"), strict=True)],
+    ]
+    assert (events[1].previous.key, events[1].previous.mod_revision) == ("/kv/was/a", first)
+    assert not any(event.previous for event in read(client.watch("was/", prefix=True, revision=first)).events)
+
+
+@on_both_paths
+def test_previous_values_are_complete_in_a_backlog_of_several_responses(system, monkeypatch, path):
+    monkeypatch.setattr(limits, "KV_PAGE_BYTES", 30)
+    client = system.client(path=path)
+    revisions = [client.put("long", str(number)) for number in range(10)]
+    with client.watch("long", revision=revisions[1], previous=True) as watch:
+        events = itertools.islice((event for changes in watch for event in changes.events), 9)
+        assert [event.previous.mod_revision for event in events] == revisions[:-1]
+
+
+@on_both_paths
+@pytest.mark.parametrize("cause", ["compacted", "too large"])
+def test_a_change_whose_previous_value_is_unavailable_becomes_a_reset(system, monkeypatch, path, cause):
+    client = system.client(path=path)
+    client.put("lost", "old")
+    revision = client.put("lost", "new")
+    if cause == "compacted":
+        system.portal.call(system.mic.ctx.store.compact, revision)
+    else:
+        monkeypatch.setattr(previous_values, "TRANSACTION_BYTES", 2)
+    assert not next(client.watch("lost", revision=revision)).reset
+    assert next(client.watch("lost", revision=revision, previous=True)).reset
+
+
+@on_both_paths
+def test_an_older_coordinator_serves_plain_watches_and_rejects_previous_values(system, monkeypatch, path):
+    decode = dispatch.decode
+
+    def decode_as_before(body, kind):
+        if b'"previous"' in body:
+            raise tiercast.UsageError("invalid request: Object contains unknown field `previous`")
+        return decode(body, kind)
+
+    monkeypatch.setattr(dispatch, "decode", decode_as_before)
+    client = system.client(path=path)
+    revision = client.put("older", "")
+    assert next(client.watch("older", revision=revision)).events
+    with pytest.raises(tiercast.RefusedError):
+        next(client.watch("older", revision=revision, previous=True))
 
 
 # --- reads in pages ---------------------------------------------------------------------------------------------------
@@ -266,3 +337,14 @@ def test_another_thread_ends_a_local_watch(agent, read, kind, subject):
     is_waiting = lambda: getattr(watch._changes, "gi_running", False) or getattr(watch, "_waits", None)  # noqa: E731 brief
     close_while_reading(read, watch, is_waiting, local)
     assert served.result() == b""
+
+
+@LOCALS
+def test_a_local_watch_can_ask_for_previous_values(agent, read, kind):
+    agent(batch(1, reset=True, a="1"), batch(2, a="2", b="2"), batch(3, a=None), batch(4, reset=True, b="4"))
+    with kind().watch("", prefix=True, previous=True) as watch:
+        assert [describe(read(watch).events) for _ in range(3)] == [
+            [("put", "a", None)],
+            [("put", "a", b"1"), ("put", "b", None), ("delete", "a", b"2")],
+            [("put", "b", None)],
+        ]

@@ -56,6 +56,17 @@ class Event(NamedTuple):
     type: str
     item: Item
 
+    @property
+    def previous(self) -> Item | None:
+        """The key before the change, if the watch has requested it and the key existed."""
+        return None
+
+
+class _EventWithPrevious(Event):
+    """Keeps the previous value outside the tuple, which programs unpack into two names."""
+
+    previous: Item | None = None
+
 
 class LocalKeys(NamedTuple):
     """Keys from the server's local copy, as of one revision."""
@@ -135,9 +146,9 @@ class Local:
         """Return a key with its value, or None if it does not exist."""
         return next(iter(self.read(key).items), None)
 
-    def watch(self, key: str, *, prefix: bool = False) -> closable.Watch[LocalChanges]:
+    def watch(self, key: str, *, prefix: bool = False, previous: bool = False) -> closable.Watch[LocalChanges]:
         """Yield all current keys, and then batches of changes. The watch survives a restart of the server agent."""
-        lines = functools.partial(agent.watch, self.path, _validate_key(key), prefix=prefix)
+        lines = functools.partial(agent.watch, self.path, _validate_key(key), prefix=prefix, previous=previous)
         return closable.Watch(self, lambda runtime: (_parse_changes(line) for line in lines(runtime=runtime)))
 
     def services(self, template: str = "") -> ServiceList:
@@ -234,9 +245,17 @@ def _to_local_write(written: Mapping[str, Any]) -> LocalWrite:
     return LocalWrite(**{name: written[name] for name in LocalWrite._fields if name in written})
 
 
+def _event(fields: dict[str, Any]) -> Event:
+    if not fields.get("previous"):
+        return Event(fields["type"], _item(fields["item"]))
+    event = _EventWithPrevious(fields["type"], _item(fields["item"]))
+    event.previous = _item(fields["previous"])
+    return event
+
+
 def _parse_changes(line: bytes) -> LocalChanges:
     batch = json.loads(line)
-    events = tuple(Event(event["type"], _item(event["item"])) for event in batch.get("events", ()))
+    events = tuple(map(_event, batch.get("events", ())))
     return LocalChanges(batch["generation"], batch["revision"], batch["age_s"], events, batch.get("reset", False))
 
 

@@ -390,12 +390,16 @@ class Watch:
     restarts.
     """
 
-    def __init__(self, runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool) -> None:
+    def __init__(
+        self, runtime: runtimes.Runtime, place: str, key: str, *, prefix: bool, previous: bool = False
+    ) -> None:
         self._runtime, self._socket_path = runtime, place
         self._request: dict[str, object] = {"watch": "keys", "key": key, "prefix": prefix}
         self._exchange: Exchange | None = None
         self._has_responded = False
         self._unread: list[bytes] = []
+        self._items: dict[bytes, object] | None = {} if previous else None
+        """The current items, from which the previous values are taken, so that they work with any agent."""
 
     @classmethod
     def of_services(cls, runtime: runtimes.Runtime, place: str, template: str) -> Watch:
@@ -414,7 +418,7 @@ class Watch:
         assert self._exchange is not None
         lines += self._exchange.take_backlog()
         line, self._unread = _merge_batches(lines) if self._request["watch"] == "keys" else (lines[-1], [])
-        return line
+        return line if self._items is None else _add_previous_values(line, self._items)
 
     async def _receive(self, on_outage: Callable[[str], None]) -> bytes:
         while True:
@@ -440,6 +444,20 @@ class Watch:
         self._exchange, self._unread = None, []
 
 
+def _add_previous_values(line: bytes, items: dict[bytes, object]) -> bytes:
+    """Apply a batch to `items`, and return the batch with the items that it has replaced."""
+    batch = json.loads(line)
+    if batch.get("reset"):
+        items.clear()
+    for event in batch.get("events", ()):
+        item = event["item"]
+        key = base64.b64decode(item["key"]) if item.get("encoding") else item["key"].encode()
+        event["previous"] = items.pop(key, None)
+        if event["type"] == "put":
+            items[key] = item
+    return _ENCODER.encode(batch).encode()
+
+
 def _merge_batches(lines: list[bytes]) -> tuple[bytes, list[bytes]]:
     """Return the leading batches as one, and the remaining batches. A reset lists keys, so it is never merged."""
     if len(lines) == 1:
@@ -458,9 +476,10 @@ def watch(
     prefix: bool,
     on_outage: Callable[[str], None] = lambda _reason: None,
     runtime: runtimes.Runtime = runtimes.BLOCKING,
+    previous: bool = False,
 ) -> Iterator[bytes]:
     """Yield the batches of a `Watch` in a blocking program."""
-    return _follow(Watch(runtime, place, key, prefix=prefix), on_outage)
+    return _follow(Watch(runtime, place, key, prefix=prefix, previous=previous), on_outage)
 
 
 def watch_services(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import weakref
 from collections.abc import Callable, Generator
@@ -13,15 +14,15 @@ _T = TypeVar("_T")
 _watches: weakref.WeakValueDictionary[int, Closable] = weakref.WeakValueDictionary()
 
 
-class Closable:
+class Closable(abc.ABC):
     """A watch of either runtime, which ends when its client is closed."""
 
     def __init__(self, client: object) -> None:
         self._client = client
         _watches[id(self)] = self
 
-    def close(self) -> None:
-        raise NotImplementedError
+    @abc.abstractmethod
+    def close(self) -> None: ...
 
 
 def close_watches(client: object) -> None:

@@ -50,7 +50,7 @@ async def scan(
     keys = await current(ctx)
     if (is_visible := _filter(ctx, caller)) is None:
         return keys.scan(wanted, revision)
-    every = keys.scan(watch.ScanQuery(wanted.prefix, 0, wanted.after), revision)
+    every = keys.scan(msgspec.structs.replace(wanted, limit=0), revision)
     items = tuple(filter(is_visible, every.items))
     return port.Scan(items[: wanted.limit or None], every.revision, 0 < wanted.limit < len(items))
 

@@ -15,7 +15,7 @@ import msgspec
 from coordinator import effects, errors, limits
 from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import ack_keys, ceilings, key_access, transactions
-from coordinator.mic.kv import acks, key_leases, replay
+from coordinator.mic.kv import acks, key_leases, previous_values, replay
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
@@ -77,7 +77,9 @@ class ReadAccess(abc.ABC):
         return key
 
     async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
-        return await self.space.store.scan(query.prefix, limit=query.limit, revision=revision, after=query.after)
+        return await self.space.store.scan(
+            query.prefix, limit=query.limit, revision=revision, after=query.after, between=query.between
+        )
 
     async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
         """Open a watch that starts at `revision`, or now if that is 0. Return the watch and its first revision."""
@@ -199,7 +201,7 @@ class Feed:
         self._access, self._encoding, self._cost = access, request.encoding, cost
         self._exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
         self._prefix = self._exact or access.prefix(request.key, request.encoding, writes=False)
-        self._next_revision = request.revision
+        self._next_revision, self._wants_previous = request.revision, request.previous
         self._watch: port.Watch | None = None
         self._space = access.space
         self._space.ceilings.watches.acquire(access.holder)
@@ -225,7 +227,24 @@ class Feed:
         if not events:
             self._next_revision = max(self._next_revision, key_watch.revision + 1)
             return kv_types.Watched(revision=self._next_revision - 1)
-        size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES)
+        return await self._respond(events, revision, deadline, reserve)
+
+    async def _respond(
+        self,
+        events: Sequence[port.Event],
+        revision: int,
+        deadline: float,
+        reserve: Callable[[int], Awaitable[None]] | None,
+    ) -> kv_types.Watched:
+        previous: list[port.KeyValue | None] = []
+        if self._wants_previous:
+            if not (previous := await previous_values.read(self._access.scan, self._prefix, events, EVENTS)):
+                return kv_types.Watched(revision=events[0].item.mod_revision, reset=True)
+            if len(previous) < len(events):
+                events, revision = events[: len(previous)], events[len(previous) - 1].item.mod_revision
+                self.pause()
+        previous_bytes = sum(len(item.value) for item in previous if item is not None)
+        size_bytes = min(sum(len(event.item.value) for event in events[:EVENTS]), limits.KV_PAGE_BYTES) + previous_bytes
         pace, account = self._space.ceilings.responses, self._access.holder
         if not pace.try_turn(account, size_bytes, self._cost):
             with anyio.CancelScope(deadline=deadline) as waiting:
@@ -235,8 +254,8 @@ class Feed:
                 return kv_types.Watched(revision=self._next_revision - 1)
         if reserve is not None:  # until here, the values are the store's own and not copies
             total_bytes = sum(EVENT_BYTES + len(event.item.key) + len(event.item.value) for event in events)
-            await reserve(min(total_bytes, limits.KV_PAGE_BYTES))
-        response = await _watch_response(events, revision, self._encoding)
+            await reserve(min(total_bytes + previous_bytes, limits.KV_PAGE_BYTES))
+        response = await _watch_response(events, previous, revision, self._encoding)
         self._next_revision = response.revision + 1
         if response.revision < revision:
             self.pause()
@@ -259,7 +278,9 @@ class Feed:
         self._space.ceilings.watches.release(self._access.holder)
 
 
-async def _watch_response(events: Sequence[port.Event], revision: int, encoding: kv_types.Encoding) -> kv_types.Watched:
+async def _watch_response(
+    events: Sequence[port.Event], previous: Sequence[port.KeyValue | None], revision: int, encoding: kv_types.Encoding
+) -> kv_types.Watched:
     """Build the response to a watch request. If there are too many events for one response, the list is cut between
     two transactions, and the client fetches the remaining events with its next request.
     """
@@ -272,7 +293,8 @@ async def _watch_response(events: Sequence[port.Event], revision: int, encoding:
         if count and not count % limits.KV_EVENTS_PER_TURN:
             await anyio.sleep(limits.KV_TURN_PAUSE_S)
         last, item = event.item.mod_revision, key_access.to_api_item(event.item, encoding=encoding)
-        items.append(kv_types.Event(type="delete" if event.deleted else "put", item=item))
+        before = key_access.to_api_item(old, encoding=encoding) if previous and (old := previous[count]) else None
+        items.append(kv_types.Event(type="delete" if event.deleted else "put", item=item, previous=before))
     return kv_types.Watched(revision=revision, events=tuple(items))
 
 

@@ -324,10 +324,13 @@ def _txn_result_lines(done: apitypes_kv.Done) -> Iterator[str]:
 @_PREFIX
 @click.option("--rev", type=click.IntRange(min=0), default=0, help="Start the watch at this store revision.")
 @click.option("--initial", is_flag=True, help="Start with a `put` for each key that currently exists.")
+@click.option("--previous", is_flag=True, help="Also print the value that a key had before each change.")
 @kv_published.local_options
 @options.system
 @printing.output_option("plain", "json")
-def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket: str | None) -> int:
+def watch(  # noqa: PLR0913 one for each option
+    key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket: str | None, previous: bool = False
+) -> int:
     """Print every change of a key, or run COMMAND for each change.
 
     The watch runs until you press Ctrl-C. A restart of the coordinator does not make the watch miss any change. To
@@ -350,19 +353,23 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket:
     if initial and rev:
         raise errors.UsageError("--initial and --rev cannot be used together", hint="use only one of the two")
     program = kv_programs.program()
+    if previous and program and form != "json":
+        raise errors.UsageError("COMMAND can receive previous values only as JSON", hint="add `-o json`")
     if not program:
         click.get_current_context().with_resource(console.streaming())
     events: Iterator[tuple[apitypes_kv.Event, object]]
     if socket is None:
         changes = (
-            _current_and_later_events(console, key, prefix=prefix)
+            _current_and_later_events(console, key, prefix=prefix, previous=previous)
             if initial
-            else _events(console, key, rev, prefix=prefix, reread=bool(program))
+            else _events(console, key, rev, prefix=prefix, previous=previous, reread=bool(program))
         )
         events = ((event, event) for event in changes)
     else:
         kv_published.reject_rev_with_local(rev)
-        events = kv_published.watch_local_events(console, socket, key, prefix=prefix, initial=initial)
+        events = kv_published.watch_local_events(
+            console, socket, key, prefix=prefix, initial=initial, previous=previous
+        )
     try:
         for event, printed in events:
             if not program:
@@ -376,21 +383,23 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, initial: bool, socket:
     return exits.Exit.INTERRUPTED
 
 
-def _current_and_later_events(console: session.Session, key: str, *, prefix: bool) -> Iterator[apitypes_kv.Event]:
+def _current_and_later_events(
+    console: session.Session, key: str, *, prefix: bool, previous: bool
+) -> Iterator[apitypes_kv.Event]:
     """Yield a `put` for each current key, and then every change after the revision at which the keys were read."""
     query = {"key": key, "prefix": prefix}
     current = kv_requests.retry(console, lambda: key_requests.read_all_blocking(console.client(), query))
     yield from (apitypes_kv.Event(type="put", item=item) for item in current.items)
-    yield from _events(console, key, current.revision + 1, prefix=prefix, reread=True)
+    yield from _events(console, key, current.revision + 1, prefix=prefix, previous=previous, reread=True)
 
 
 def _events(
-    console: session.Session, key: str, revision: int, *, prefix: bool, reread: bool
+    console: session.Session, key: str, revision: int, *, prefix: bool, previous: bool, reread: bool
 ) -> Iterator[apitypes_kv.Event]:
     """Yield the changes of a key or prefix as the coordinator reports them. If some changes were missed because
     they are no longer stored, and `reread` is set, yield the keys' current values in their place.
     """
-    for report in kv_requests.watch_changes(console, key, revision, prefix=prefix):
+    for report in kv_requests.watch_changes(console, key, revision, prefix=prefix, previous=previous):
         yield from report.events
         if report.reset:
             console.message(f"changes before revision {report.revision} are no longer stored; read the keys again")
@@ -410,8 +419,14 @@ def _current(console: session.Session, key: str, revision: int, *, prefix: bool)
 
 
 def _format_event(event: apitypes_kv.Event) -> str:
-    head = f"{event.item.mod_revision}  {event.type:<6}  {wording.escape_line_breaks(event.item.name)}"
-    return head if event.type == "delete" else f"{head}  {event.item.data.decode('utf-8', 'backslashreplace')}"
+    """Format a change. As in etcdctl, a previous value has its own line before the change."""
+    before = "" if event.previous is None else f"{_format_item('was', event.previous)}\n"
+    return before + _format_item(event.type, event.item)
+
+
+def _format_item(kind: str, item: apitypes_kv.Item) -> str:
+    head = f"{item.mod_revision}  {kind:<6}  {wording.escape_line_breaks(item.name)}"
+    return head if kind == "delete" else f"{head}  {item.data.decode('utf-8', 'backslashreplace')}"
 
 
 @kv.command()

@@ -118,7 +118,7 @@ def describe_stale_copy(keys: kv.LocalKeys) -> str:
 
 
 def watch_local_events(
-    console: session.Session, socket: str, key: str, *, prefix: bool, initial: bool = False
+    console: session.Session, socket: str, key: str, *, prefix: bool, initial: bool = False, previous: bool = False
 ) -> Iterator[tuple[kv.Event, object]]:
     """Yield each future change to the local server's copy of the published keys. Each change is paired with the
     object that `-o json` prints for it. With `initial`, the current keys come first.
@@ -132,11 +132,11 @@ def watch_local_events(
             continue
         state = {"generation": changes.generation, "revision": changes.revision, "age_s": changes.age_s}
         for event in _missed_events(known, changes) if changes.reset else changes.events:
-            if event.type == "delete":
-                known.pop(key_requests.key_bytes(event.item), None)
-            else:
+            before = known.pop(key_requests.key_bytes(event.item), None)
+            if event.type != "delete":
                 known[key_requests.key_bytes(event.item)] = event.item
-            yield event, msgspec.structs.asdict(event) | state
+            change = msgspec.structs.replace(event, previous=before if previous else None)
+            yield change, msgspec.to_builtins(change) | state
 
 
 def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:

@@ -22,7 +22,9 @@ def post(console: session.Session, path: str, parameters: dict[str, Any] | None 
     return console.client().call(ask)
 
 
-def watch_changes(console: session.Session, key: str, revision: int, *, prefix: bool) -> Iterator[apitypes_kv.Watched]:
+def watch_changes(
+    console: session.Session, key: str, revision: int, *, prefix: bool, previous: bool = False
+) -> Iterator[apitypes_kv.Watched]:
     """Yield batches of key changes until the user interrupts the command. If the coordinator restarts, the watch
     resumes without missing a change.
     """
@@ -30,7 +32,9 @@ def watch_changes(console: session.Session, key: str, revision: int, *, prefix: 
     while True:
         batch = retry(
             console,
-            functools.partial(key_requests.poll_changes_blocking, client, key, revision, prefix=prefix),
+            functools.partial(
+                key_requests.poll_changes_blocking, client, key, revision, prefix=prefix, previous=previous
+            ),
         )
         yield batch
         revision = batch.revision + 1

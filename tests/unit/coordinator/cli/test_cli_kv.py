@@ -138,6 +138,17 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: t
     assert revisions == [0, 43, 43, 43, 45]
 
 
+def test_a_watch_prints_previous_values_on_request(cli):
+    gone = kv.Event(type="delete", item=Item(key="/kv/app/leader", mod_revision=44), previous=fake_mic_kv.ITEM)
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=44, events=(gone,)), KeyboardInterrupt()]
+    done = cli.run("kv", "watch", "app/leader", "--previous")
+    assert done.out == "42  was     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
+    assert cli.system.request(Verb.KV_WATCH).previous
+    assert cli.run("kv", "watch", "app/leader", "--previous", "--", "true").exit == 64
+    cli.system.answers[Verb.KV_WATCH] = base.Problem("usage", "unknown parameter 'previous'")
+    assert "older version" in cli.run("kv", "watch", "app/leader", "--previous").stderr
+
+
 def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> None:
     assert cli.run("kv", "lease", "grant", "10s").out == "7\n"
     assert cli.run("kv", "lease", "keep-alive", "7", "--once").stderr == "lease 7 renewed for 10 s\n"
