@@ -285,6 +285,12 @@ class Client:
         """Hold a lock for the duration of an `async with` block."""
         return _hold_lock(self.blocking.lock(name, ttl=ttl, timeout=timeout))
 
+    def semaphore(
+        self, name: str, limit: int, *, ttl: float = 30.0, timeout: float | None = None
+    ) -> contextlib.AbstractAsyncContextManager[leases.Lock]:
+        """Be one of at most `limit` holders of a lock for the duration of an `async with` block."""
+        return _hold_lock(self.blocking.semaphore(name, limit, ttl=ttl, timeout=timeout))
+
     def campaign(
         self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
     ) -> contextlib.AbstractAsyncContextManager[leases.Lock]:

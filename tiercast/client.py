@@ -155,6 +155,12 @@ class Client:
         """
         return leases.Lock(self._api, name, "", ttl, timeout)
 
+    def semaphore(self, name: str, limit: int, *, ttl: float = 30.0, timeout: float | None = None) -> leases.Lock:
+        """Like `lock`, for a lock that up to `limit` clients hold at the same time. Acquiring it raises
+        `ConflictError` if its current holders have another limit. A plain lock has the limit 1.
+        """
+        return leases.Lock(self._api, name, "", ttl, timeout, limit)
+
     def campaign(
         self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
     ) -> leases.Lock:

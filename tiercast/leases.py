@@ -225,30 +225,42 @@ async def _exists(api: transport.Transport, key: str, revision: int) -> bool:
 
 class Lock:
     """A distributed lock that clients acquire in the order in which they requested it. `tiercast kv lock` and
-    `etcdctl lock` use the same locks. The lock is not reentrant.
+    `etcdctl lock` use the same locks. The lock is not reentrant. With a `limit` above 1, it is a semaphore.
     """
 
     def __init__(
-        self, api: transport.Transport, name: str, value: str | bytes, ttl_s: float, timeout: float | None
+        self,
+        api: transport.Transport,
+        name: str,
+        value: str | bytes,
+        ttl_s: float,
+        timeout: float | None,
+        limit: int = 1,
     ) -> None:
         transactions.check_key(name)
+        if type(limit) is not int or not 1 <= limit <= key_requests.MOST_HOLDERS:
+            raise errors.UsageError(
+                f"invalid limit of a semaphore: {limit!r} (must be an int from 1 to {key_requests.MOST_HOLDERS})"
+            )
         if not name.strip("/"):
             raise errors.UsageError("the name of a lock must not be empty")
         self._api, self._name, self._value = api, name, value
-        self._ttl_s, self._timeout = ttl_s, timeout
+        self._ttl_s, self._timeout, self._limit = ttl_s, timeout, limit
         self._lease: Lease | None = None
-        self._is_first = False
+        self._is_acquired = False
         self._obstacle = ""
         self.key = ""
         self.revision = 0
-        """A fencing token. Each holder of the lock gets a greater value than all earlier holders."""
+        """A fencing token. Each holder of the lock gets a greater value than all earlier holders. The holders of a
+        semaphore get different values, in the order of their requests.
+        """
 
     @property
     def held(self) -> bool:
         """Whether this process holds the lock. If someone deletes the lock's key, this property becomes false only
         after about a third of the time to live.
         """
-        return self._is_first and self._lease is not None and self._lease.alive
+        return self._is_acquired and self._lease is not None and self._lease.alive
 
     @property
     def condition(self) -> transactions.Compare:
@@ -278,7 +290,7 @@ class Lock:
             with contextlib.suppress(runtimes.Interrupted):  # a thread continues
                 await self.leave(runtimes.Limited(runtime, time_limits.LEAVE_S))
             raise
-        self._is_first = True
+        self._is_acquired = True
 
     async def _wait_in_queue(self, api: transport.Transport, cancelled: threading.Event | None) -> None:
         deadline, hint = math.inf if self._timeout is None else _now() + self._timeout, ""
@@ -306,17 +318,22 @@ class Lock:
                 await self._join(api)
             queued, revision = await key_requests.read_queue(api.send, self._name, self.revision)
             self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
-            if queued:
-                wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
+            wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
+            if key_requests.is_turn(self._name, queued, self._limit):
+                if await _exists(api, self.key, self.revision):
+                    return self._lease is not None and self._lease.alive
+                await self.leave(api.runtime)
+            elif self._limit > 1:
+                until = _now() + wait_s
+                await key_requests.wait_for_permit(
+                    api.send, self._name, self._limit, (queued, revision), lambda: until - _now()
+                )
+            else:
                 is_first = await self._wait_at_coordinator(api, wait_s)
                 if is_first is None:
                     await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
                 elif is_first:
                     return self._lease is not None and self._lease.alive
-            elif await _exists(api, self.key, self.revision):
-                return self._lease is not None and self._lease.alive
-            else:
-                await self.leave(api.runtime)
         except errors.TiercastError as error:
             if not transport.is_temporary(error) or _now() + transport.PAUSE_S >= deadline:
                 raise
@@ -347,7 +364,7 @@ class Lock:
     async def _join(self, api: transport.Transport) -> None:
         await self.leave(api.runtime)
         lease = await Lease.grant(api, self._ttl_s)
-        self.key = f"{key_requests.lock_queue_prefix(self._name)}{lease.id:x}"
+        self.key = key_requests.queue_key(self._name, lease.id, self._limit)
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
             self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision
@@ -364,8 +381,8 @@ class Lock:
 
     async def leave(self, runtime: runtimes.Runtime, *, check_held: bool = False) -> None:
         """Release the lock through a runtime. With `check_held`, raises `ConflictError` if the lock had been lost."""
-        was_lost = self._is_first and not self.held
-        lease, self._lease, self._is_first = self._lease, None, False
+        was_lost = self._is_acquired and not self.held
+        lease, self._lease, self._is_acquired = self._lease, None, False
         if lease is None or lease.is_inherited:
             return
         await lease.end(runtime)

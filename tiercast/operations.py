@@ -132,7 +132,7 @@ async def leader(api: transport.Transport, election: str) -> kv.Item | None:
     queue = await get_prefix(api, key_requests.lock_queue_prefix(election))
     oldest = min(queue, key=lambda item: item.create_revision, default=None)
     # No candidate wins while an older ordinary key exists.
-    return oldest if oldest is not None and key_requests.is_contender(election, oldest) else None
+    return oldest if oldest is not None and key_requests.contender_limit(election, oldest) == 1 else None
 
 
 async def services(api: transport.Transport, template: str = "", *, site: str = "") -> service_messages.ServiceList:

@@ -3,13 +3,14 @@ watching keys, and waiting for a lock.
 """
 
 import base64
+import re
 import urllib.parse
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import kv, unsupported
 from coordinator.client import api_client, polling, time_limits
 from coordinator.client.portable import runtimes
@@ -19,6 +20,8 @@ KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
 HELD_BYTES = 16 * 1024 * 1024  # of the pages that a command holds back, so that its read can start again
 FIRST_POLL_S = 1.0  # of a wait for a delivery, which then has a state to report if the coordinator stops responding
+_LIMIT = re.compile(r"limit=([2-9]|[1-9][0-9]{1,8})/")
+MOST_HOLDERS = limits.KV_LEASES  # of a semaphore; each holder needs a lease
 
 Send = Callable[[api_client.Ask], Awaitable[api_client.Answer]]
 """Sends a request through any runtime. Each coroutine that takes this function has a blocking form for the command
@@ -99,8 +102,9 @@ def pages(
     cursor = _PageCursor(wanted, limit, revision, keeps_bodies=True)
     while not cursor.has_ended:
         runtimes.run(cursor.advance(_blocking_sender(client)))
-        if cursor.has_ended or cursor.read_bytes > HELD_BYTES:
+        if cursor.read_bytes > HELD_BYTES:
             yield from cursor.take()
+    yield from cursor.take()
 
 
 def read_all_blocking(client: api_client.Client, wanted: dict[str, Any]) -> kv.Ranged:
@@ -203,17 +207,51 @@ def lock_queue_prefix(lock: str) -> str:
     return f"{lock.rstrip('/')}/"
 
 
-def is_contender(lock: str, item: kv.Item) -> bool:
-    """Return whether a key below a lock's name stands for a client in the lock's queue. Such a key is named after its
-    lease, which a few of etcd's client libraries write in decimal.
+def queue_key(lock: str, lease: int, limit: int) -> str:
+    """Return a client's key in a lock's queue. The key of a semaphore names its limit for the other clients."""
+    return f"{lock_queue_prefix(lock)}{'' if limit == 1 else f'limit={limit}/'}{lease:x}"
+
+
+def contender_limit(lock: str, item: kv.Item) -> int:
+    """Return how many holders the client of a key in a lock's queue allows, or 0 for an ordinary key. A client's key
+    is named after its lease, which a few of etcd's client libraries write in decimal.
     """
-    return _lock_of(item) == key_names.absolute(lock_queue_prefix(lock))
+    prefix, queue = key_names.absolute(lock_queue_prefix(lock)), _lock_of(item)
+    if not queue.startswith(prefix):
+        return 0
+    match = _LIMIT.fullmatch(queue.removeprefix(prefix))
+    return int(match[1]) if match else int(queue == prefix)
 
 
 def _lock_of(item: kv.Item) -> str:
     """Return the prefix of the queue in which a key stands for a client, or an empty string for an ordinary key."""
     parent, _, last = item.name.rpartition("/")
     return key_names.absolute(f"{parent}/") if item.lease and last in {f"{item.lease:x}", str(item.lease)} else ""
+
+
+def is_contender(lock: str, item: kv.Item) -> bool:
+    """Return whether a key below a lock's name stands for a client in the lock's queue."""
+    return contender_limit(lock, item) > 0
+
+
+def is_turn(lock: str, queued: list[kv.Item], limit: int) -> bool:
+    """Return whether a client may hold a lock that allows `limit` holders, given the keys ahead of it. Raises
+    `ConflictError` if the oldest client has another limit.
+
+    Any other key with another limit blocks the caller, because its client may be `etcdctl lock`, which will expect to
+    be alone. That key is no error yet, because its client is probably just leaving with an error of its own.
+    """
+    ahead = [contender_limit(lock, item) for item in sorted(queued, key=lambda item: item.create_revision)]
+    if (current := next(filter(None, ahead), limit)) != limit:
+        raise errors.ConflictError(
+            f"{lock} is held as {_describe_limit(current)}, but was requested as {_describe_limit(limit)}",
+            hint="use the same limit in all programs; to change the limit, stop the holders or choose a new name",
+        )
+    return len(ahead) < limit and all(other == limit for other in ahead)
+
+
+def _describe_limit(limit: int) -> str:
+    return "a plain lock" if limit == 1 else f"a semaphore with the limit {limit}"
 
 
 def describe_obstacle(lock: str, queued: list[kv.Item]) -> str:
@@ -265,6 +303,28 @@ async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s
 
 def wait_for_turn_blocking(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
     runtimes.run(wait_for_turn(_blocking_sender(client), queued, revision, wait_s))
+
+
+async def wait_for_permit(
+    send: Send, lock: str, limit: int, queue: tuple[list[kv.Item], int], left_s: Callable[[], float]
+) -> None:
+    """Like `wait_for_turn`, for a semaphore, any of whose holders may be the next to leave. `queue` is the result of
+    `read_queue`, and `left_s` returns how much longer to wait. Raises the error of `is_turn`.
+    """
+    queued, revision = queue
+    while not is_turn(lock, queued, limit) and (wait_s := left_s()) > 0:
+        wanted = {"key": lock_queue_prefix(lock), "prefix": True, "revision": revision + 1}
+        changes = (await send(_build_long_poll("watch", wanted, wait_s))).as_(kv.Watched)
+        if not changes.events:
+            return
+        deleted = {key_bytes(event.item) for event in changes.events if event.type == "delete"}
+        queued, revision = [item for item in queued if key_bytes(item) not in deleted], changes.revision
+
+
+def wait_for_permit_blocking(
+    client: api_client.Client, lock: str, limit: int, queue: tuple[list[kv.Item], int], left_s: Callable[[], float]
+) -> None:
+    runtimes.run(wait_for_permit(_blocking_sender(client), lock, limit, queue, left_s))
 
 
 def json_safe_text(data: bytes) -> str | None:

@@ -1,6 +1,8 @@
-"""The Python clients during an outage: timeouts at a frozen coordinator, and releases that fail at first."""
+"""The locks of the Python clients: timeouts, releases during an outage, semaphores, and the recipes of the guide."""
 
 import asyncio
+import concurrent.futures
+import queue
 import subprocess
 import sys
 import threading
@@ -11,7 +13,7 @@ import tiercast
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.client import time_limits
-from tests.support import conditions, direct_world, idle_time
+from tests.support import conditions, direct_world, idle_time, manual
 from tiercast import aio, leases, rollouts
 
 pytestmark = pytest.mark.integration
@@ -175,3 +177,116 @@ def test_a_program_that_exits_during_an_outage_still_releases_its_lock(system, o
         assert b"retrying" in program.stderr.readline()
         outage.end()
     assert (program.returncode, system.client(path="https").get_prefix("exiting/")) == (0, ())
+
+
+# --- semaphores -------------------------------------------------------------------------------------------------------
+
+
+def until_queued(client, name, count):
+    conditions.until(lambda: len(client.get_prefix(f"{name}/")) == count, f"{count} keys are in the queue")
+
+
+@on_both_paths
+@with_both_clients
+def test_a_semaphore_admits_its_waiters_in_order_whichever_holder_leaves(system, path, is_asyncio):
+    client, entered, may_leave = system.client(path=path), queue.Queue(), threading.Event()
+    holders = [client.semaphore("permits", 3, timeout=0) for _ in range(3)]
+    for holder in holders:
+        holder.acquire()
+    with pytest.raises(tiercast.TimedOutError):
+        client.semaphore("permits", 3, timeout=0).acquire()
+
+    def wait(number):
+        hold(
+            client, is_asyncio, lambda one: one.semaphore("permits", 3), lambda: (entered.put(number), may_leave.wait())
+        )
+
+    with concurrent.futures.ThreadPoolExecutor(2) as threads:
+        try:
+            for number in range(2):
+                threads.submit(wait, number)
+                until_queued(client, "permits", 4 + number)
+            for number in range(2):
+                assert entered.empty()
+                holders[number].release()
+                assert entered.get(timeout=direct_world.WITHIN_S) == number
+            assert client.txn([holders[2].condition], [tiercast.Get("a")]).succeeded
+        finally:
+            may_leave.set()
+            for holder in holders:
+                holder.release()
+    assert client.get_prefix("permits/") == ()
+
+
+@pytest.mark.parametrize(("held", "wanted"), [(3, 2), (2, 3), (1, 3), (3, 1)])
+def test_clients_that_disagree_about_the_limit_get_an_error(system, held, wanted):
+    client = system.client()
+
+    def create(limit):
+        return client.lock("shared") if limit == 1 else client.semaphore("shared", limit)
+
+    with create(held) as holder:
+        with pytest.raises(tiercast.ConflictError):
+            create(wanted).acquire()
+        assert [item.key for item in client.get_prefix("shared/")] == [f"/kv/{holder.key}"]
+        assert (client.leader("shared") is None) == (held > 1)
+    with create(wanted) as holder:
+        assert holder.held
+
+
+@pytest.mark.parametrize("name", ["{lease:x}", "limit=5/{lease:x}", "notes"])
+def test_a_semaphore_does_not_pass_a_waiting_key_of_another_kind(system, name):
+    client = system.client()
+    with client.semaphore("mixed", 9), client.lease() as lease:
+        client.put(f"mixed/{name.format(lease=lease.id)}", "", lease=lease.id)
+        with pytest.raises(tiercast.TimedOutError):
+            client.semaphore("mixed", 9, timeout=0).acquire()
+
+
+@pytest.mark.parametrize("limit", [0, -1, 2.0, "2", True, None, 10**9])
+def test_an_invalid_limit_is_rejected(system, limit):
+    with pytest.raises(tiercast.UsageError):
+        system.client(path="https").semaphore("a", limit)
+
+
+# --- the recipes of the guide -----------------------------------------------------------------------------------------
+
+
+def start_recipe(threads, client, word, printed):
+    (recipe,) = (text for text in manual.python_examples("how-to/coordinate.md") if word in text)
+    names = {"client": client, "tiercast": tiercast, "print": lambda *values: printed.append(values)}
+    return names, threads.submit(exec, recipe, names)
+
+
+def test_the_work_queue_runs_each_job_once_and_repeats_that_of_a_dead_worker(system):
+    client, printed = system.client(), []
+    dead = client.lease()
+    client.txn(success=[tiercast.Put("mail/jobs/0", "0"), tiercast.Put("mail/claims/0", "", dead.id)])
+    with concurrent.futures.ThreadPoolExecutor(3) as threads:
+        try:
+            workers = [start_recipe(threads, client, "run_next_job", printed)[1] for _ in range(3)]
+            for number in range(1, 6):
+                client.put(f"mail/jobs/{number}", str(number))
+            conditions.until(lambda: len(printed) == 8, "the free jobs have run")
+            assert ("sending", "0") not in printed
+            dead.revoke()
+            until_queued(client, "mail", 0)
+        finally:
+            conditions.until(lambda: client.close() or all(worker.done() for worker in workers), "the workers end")
+    assert [worker.result() for worker in workers] == [None] * 3
+    assert sorted(job for _, job in printed) == [*"012345", *["receipt 1042"] * 3]
+
+
+def test_typed_settings_keep_the_last_valid_values(system):
+    client, printed = system.client(), []
+    with concurrent.futures.ThreadPoolExecutor(1) as threads:
+        names, _ = start_recipe(threads, client, "pydantic", printed)
+        try:
+            conditions.until(lambda: ("limits", 20, False) in printed, "the defaults apply")
+            client.txn(success=[tiercast.Put("shop/limits/basket", "50"), tiercast.Put("shop/limits/express", "on")])
+            conditions.until(lambda: ("limits", 50, True) in printed, "the keys apply")
+            client.put("shop/limits/basket", b"\xff")
+            conditions.until(lambda: printed[-1][0] != "limits", "the invalid value is reported")
+        finally:
+            client.close()
+    assert names["limits"].basket == 50

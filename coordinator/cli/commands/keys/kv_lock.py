@@ -112,9 +112,9 @@ class _LockLease(Lease):
     in the lock's queue.
     """
 
-    def __init__(self, console: session.Session, key: str, ttl_s: float, cut_off: float) -> None:
+    def __init__(self, console: session.Session, key: str, ttl_s: float, cut_off: float, limit: int) -> None:
         super().__init__(console, ttl_s, cut_off)
-        self.key = f"{key_requests.lock_queue_prefix(key)}{self.number:x}"
+        self.key, self.limit = key_requests.queue_key(key, self.number, limit), limit
         put = {"op": "put", "key": self.key, "lease": self.number}
         try:
             done = self.client.call(self._build_post("txn", {"success": [put]}))
@@ -183,8 +183,16 @@ class _KillTimer:
     default=None,
     help="Stop waiting for the lock after this time [default: never].",
 )
+@click.option(
+    "--limit",
+    type=click.IntRange(1, key_requests.MOST_HOLDERS),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Let up to N callers hold the lock at the same time. If the holders have another limit, the exit code is 4.",
+)
 @options.system
-def lock(key: str, ttl: float, timeout: float | None) -> int:
+def lock(key: str, ttl: float, timeout: float | None, limit: int = 1) -> int:
     """Run COMMAND while holding the lock KEY.
 
     If the lock is taken, the callers wait and get the lock in the order in which they requested it. `tiercast kv
@@ -194,7 +202,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
     If the lock cannot be renewed, COMMAND is stopped before another caller can get the lock. COMMAND receives
     SIGTERM and then SIGKILL, and `tiercast kv lock` exits with code 4. The environment of COMMAND contains
-    TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. TIERCAST_LOCK_REVISION is greater for each new holder of the lock.
+    TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. Without --limit, the revision is greater for each new holder.
     `tiercast kv lock` and `etcdctl lock` share the same locks.
     """
     console = session.current()
@@ -204,7 +212,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
     deadline_s = None if timeout is None else console.clock.monotonic() + timeout
     cut_off = console.clock.monotonic() + time_limits.limit_s(timeout)
     while True:
-        lease = _LockLease(console, key, ttl, cut_off)
+        lease = _LockLease(console, key, ttl, cut_off, limit)
         try:
             with kv_programs.exit_on_signals():
                 _wait_for_lock(console, key, lease, deadline_s)
@@ -218,19 +226,20 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
 
 def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadline_s: float | None) -> None:
-    """Wait until this client holds the lock, which is when its key is the oldest in the lock's queue. Raises
+    """Wait until this client holds the lock, which is when its key is among the oldest in the queue. Raises
     `LostError` if the client's lease expires, and `TimedOutError` if the lock is still taken at the deadline.
     """
     announced: str | None = None
     while True:
         try:
             before, revision = key_requests.read_queue_blocking(lease.client, key, lease.revision)
-            if not before:
+            if key_requests.is_turn(key, before, lease.limit):
                 lease.renew()
                 return
             blocker = key_requests.describe_obstacle(key, before)
             if announced != blocker:
-                console.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
+                position = max(1, len(before) - lease.limit + 1)
+                console.message(blocker or f"{key} is locked; waiting at position {position} in the queue")
                 announced = blocker
             left_s = min(lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic())
             if left_s <= 0:
@@ -238,7 +247,7 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
                     f"{key} is still locked after the timeout",
                     hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
                 )
-            key_requests.wait_for_turn_blocking(lease.client, before, revision, left_s)
+            _wait_for_change(console, key, lease, (before, revision), left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
             if api_client.code_of(error) not in errors.RECOVERABLE:
                 raise
@@ -249,6 +258,18 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
         lease.renew()
         if console.clock.monotonic() >= lease.until:
             raise LostError("the lock's lease has expired")
+
+
+def _wait_for_change(
+    console: session.Session, key: str, lease: _LockLease, queue: tuple[list[apitypes_kv.Item], int], wait_s: float
+) -> None:
+    """Wait until it may be this client's turn, but no longer than `wait_s` seconds."""
+    if lease.limit == 1:
+        key_requests.wait_for_turn_blocking(lease.client, *queue, wait_s)
+    else:
+        now = console.clock.monotonic
+        until = now() + wait_s
+        key_requests.wait_for_permit_blocking(lease.client, key, lease.limit, queue, lambda: until - now())
 
 
 def _renew_until_exit(

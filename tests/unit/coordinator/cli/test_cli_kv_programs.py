@@ -179,6 +179,20 @@ def test_the_timeout_of_a_lock_also_ends_the_wait_during_an_outage(cli):
     assert all(ask.limit_s < 4 for ask in cli.system.asks)
 
 
+def test_a_command_with_a_limit_runs_once_any_holder_has_left(cli):
+    first, second, own = (Item(key=f"/kv/job/limit=2/{n}", create_revision=38 + n, lease=n) for n in (1, 2, 7))
+    queue = [kv.Ranged(revision=50, items=items) for items in ((first, second, own), (own,), (second, own), (own,))]
+    left = kv.Watched(revision=51, events=(kv.Event(type="delete", item=first),))
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: queue, Verb.KV_WATCH: left}
+    done = cli.run("kv", "lock", "job", "--limit", "2", *script("raise SystemExit(7)"))
+    assert (done.exit, "position 1" in done.stderr) == (7, True)
+    assert cli.system.request(Verb.KV_TXN).success[0].key == "job/limit=2/7"
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=50, items=(first, own))
+    for options in (("--limit", "3"), ()):
+        assert cli.run("kv", "lock", "job", *options, "--", "true").exit == 4
+        assert cli.system.requests[-1][0] == Verb.KV_REVOKE
+
+
 def test_a_lock_whose_key_is_refused_leaves_no_lease(cli: terminal.Terminal) -> None:
     cli.system.answers[Verb.KV_TXN] = base.Problem("not_allowed", "this token may not write that key")
     assert cli.run("kv", "lock", "job", "--", "true").exit == 9
