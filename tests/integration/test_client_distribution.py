@@ -14,7 +14,7 @@ from hatchling.builders import sdist, wheel
 from client import hatch_build
 from coordinator import program
 from distribution import client_wheel
-from tests.support import small_client
+from tests.support import installation, small_client
 
 CHECKOUT = small_client.CHECKOUT
 
@@ -130,3 +130,17 @@ def test_mypy_knows_the_types_of_the_client(small, tmp_path):
     command = [sys.executable, "-m", "mypy", "--strict", "--python-executable", small.python, "app.py"]
     lines = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout.splitlines()
     assert [line.partition(": ")[0] for line in lines if ": error" in line] == ["app.py:5"], lines
+
+
+def test_a_server_for_tests_needs_only_the_command_on_the_path(small, tmp_path):
+    code = """if True:
+        import tiercast.testing
+        try:
+            with tiercast.testing.server() as client:
+                client.put("a", "stored")
+                print(tiercast.Client().get("a").text)
+        except tiercast.UsageError as error:
+            print(error)
+    """
+    assert "needs the full package" in run(small, tmp_path, code, PATH=str(tmp_path))
+    assert run(small, tmp_path, code, PATH=str(installation.command().parent)) == "stored\n"
