@@ -155,7 +155,10 @@ IN_DOCUMENTS: Final = (
 
 _COMPILED = AffectedComponents.COORDINATOR
 _NEW_COUNT = r'^(0$|")'
+_DECODING_FILTER = r"\|\s*(fromjson|b64encode|b64decode)\b"
+_WITH_FILES = ("roles", "templates", "sites.*.roles", "site_templates.*.roles", "applications.*.templates")
 IN_SOURCES: Final = (
+    *(Feature(9, "key", f"{path}.*.params.files.*.template", _COMPILED, _DECODING_FILTER) for path in _WITH_FILES),
     Feature(8, "key", "grants", _COMPILED),
     Feature(8, "key", "applications.*.templates.*.runs_with", _COMPILED),
     Feature(8, "key", "templates.*.runs_with", _COMPILED),

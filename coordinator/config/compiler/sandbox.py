@@ -9,7 +9,7 @@ operation is checked before it runs.
 import contextvars
 import functools
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
 from typing import Any
 
 import jinja2
@@ -19,10 +19,10 @@ from coordinator import limits
 from coordinator.config.compiler import late_values, template_dialect, template_filters, template_values
 
 FILTERS = (
-    *("abs", "bool", "capitalize", "count", "d", "default", "dictsort", "first", "float", "format", "indent"),
-    *("int", "items", "join", "last", "length", "list", "lower", "map", "max", "min", "reject", "rejectattr"),
-    *("replace", "reverse", "round", "select", "selectattr", "sort", "string", "title", "tojson", "trim"),
-    *("unique", "upper", "urlencode"),
+    *("abs", "b64decode", "b64encode", "bool", "capitalize", "count", "d", "default", "dictsort", "first", "float"),
+    *("format", "fromjson", "indent", "int", "items", "join", "last", "length", "list", "lower", "map", "max", "min"),
+    *("reject", "rejectattr", "replace", "reverse", "round", "select", "selectattr", "sort", "string", "title"),
+    *("tojson", "trim", "unique", "upper", "urlencode"),
 )  # fmt: skip
 METHODS = frozenset(
     ("items", "keys", "values", "get", "startswith", "endswith", "lower", "upper", "split", "strip", "cycle")
@@ -30,6 +30,14 @@ METHODS = frozenset(
 STEPS = 1_000_000  # under a second; a loop over all roles of the largest system fits
 STEPS_PER_DOCUMENT = 10_000_000  # a short loop in each of the most roles that a document may have
 FILE_NAME = "<file template>"
+LARGEST_STEPS, LARGEST_SIZE = 25_000_000, 64 * 1024 * 1024  # however much data a template has read
+_LONGEST_ITEMISED = 4 * 1024 * 1024  # characters that become items, each of which needs far more memory
+_SEARCHED = 32  # the lists and maps that keep an index for `in`
+_SHORT = 16  # items that are not worth an index
+_ITEMISING = frozenset({"join", "list", "map", "max", "min", "reject", "select", "sort", "unique"})
+_AT_CONSTANT_COST = frozenset({"count", "d", "default", "defined", "length", "mapping", "none", "undefined"})
+"""The filters and tests that neither visit the items of a list or a map nor build a value."""
+_CONTAINERS: Any = (list, tuple, dict, type({}.items()), type({}.values()), type({}.keys()))
 _CHARACTERS_PER_STEP = 64
 _LARGEST_NUMBER = 2**63
 _WIDE_FORMAT = re.compile(r"%(\([^%]*\))?[-+ #0]*(\d{0,3}\.)?(\*|\d{4})")
@@ -46,24 +54,34 @@ class StepCounter:
         self.steps = 0
         self.size_limit = size_limit
         """The most characters in the result, and in each value."""
+        self.step_limit = STEPS
+        self.indexes: dict[int, tuple[object, frozenset[str] | None]] = {}
+        """For the identity of a list or a map, the object itself and the index of `_search`."""
+
+    def extend(self, steps: int, characters: int) -> None:
+        """Raise the limits, because the template has read data that it must process."""
+        self.step_limit = min(self.step_limit + steps, LARGEST_STEPS)
+        self.size_limit = min(self.size_limit + characters, LARGEST_SIZE)
 
     def spend(self, steps: int) -> None:
         """Count `steps` more evaluation steps for the template being rendered. Raises `LimitExceededError` if the total
         exceeds the limit.
         """
         self.steps += steps
-        if self.steps > STEPS:
-            raise LimitExceededError(f"the file template needs too many evaluation steps (limit {STEPS:,} steps)")
+        if self.steps > self.step_limit:
+            raise LimitExceededError(
+                f"the file template needs too many evaluation steps (limit {self.step_limit:,} steps)"
+            )
 
 
 METER: contextvars.ContextVar[StepCounter] = contextvars.ContextVar("meter")
 
 
 class Function:
-    """A function that a template may call."""
+    """A function that a template may call. If it `counts_steps` itself, its result is not charged."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
+    def __init__(self, function: Callable[..., Any], *, counts_steps: bool = False) -> None:
+        self._function, self._counts_steps = function, counts_steps
 
     def __call__(self, *args: object, **kwargs: object) -> object:
         return self._function(*args, **kwargs)
@@ -95,7 +113,7 @@ def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
         items += 1
         if isinstance(item, str):
             characters += len(item)
-        elif isinstance(item, list | tuple | dict | type({}.items()) | type({}.values()) | type({}.keys())):
+        elif isinstance(item, _CONTAINERS):
             waiting += item.items() if isinstance(item, dict) else item
         elif isinstance(item, int) and abs(item) > _LARGEST_NUMBER:
             raise LimitExceededError("the file template computes a number that does not fit into 64 bits")
@@ -115,6 +133,35 @@ def _charge_search_cost(text: str, arguments: Iterable[object]) -> None:
             METER.get().spend(
                 len(text) * len(argument) // _CHARACTERS_PER_STEP**2 + len(argument) // _CHARACTERS_PER_STEP
             )
+
+
+def _search(item: object, items: Any) -> bool | None:  # noqa: ANN401 any value of a template
+    """Return whether a text is in a long list or map of plain texts, at a cost that does not depend on its length.
+    Return None for any other values, which need the ordinary comparison. A template cannot modify a list or a map, so
+    the index stays valid.
+    """
+    if not isinstance(items, list | dict | KeysView) or len(items) <= _SHORT or not _is_plain_text(item):
+        return None
+    if isinstance(items, KeysView):
+        return _charge_size(item) in items
+    meter = METER.get()
+    if (entry := meter.indexes.pop(id(items), None)) is None:
+        entry = items, frozenset(_charge_size(list(items))) if all(map(_is_plain_text, items)) else None
+    meter.indexes[id(items)] = entry
+    if len(meter.indexes) > _SEARCHED:
+        del meter.indexes[next(iter(meter.indexes))]
+    return None if entry[1] is None else _charge_size(item) in entry[1]
+
+
+def _is_plain_text(value: object) -> bool:
+    return isinstance(value, str) and not late_values.find_unresolved_placeholders(value)
+
+
+def _contains(context: runtime.Context, item: object, operator: str, items: object) -> object:
+    """Evaluate `in` or `not in`."""
+    if (is_found := _search(item, items)) is not None:
+        return is_found == (operator == "in")
+    return template_dialect.FILTERS["_compared"](context, _charge_size(item), (operator,), _charge_size(items))
 
 
 def _metered_loop(items: Iterable[object], steps: int) -> Iterator[object]:
@@ -141,6 +188,8 @@ def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -
     value, *others = (*args, *kwargs.values())
     if name in {"trim", "replace"}:
         _charge_search_cost(str(value), others[:1])
+    if name in _ITEMISING and isinstance(value, str) and len(value) > _LONGEST_ITEMISED:
+        raise LimitExceededError(f"the text for `{name}` is too long (limit {_LONGEST_ITEMISED:,} characters)")
     if name == "format":
         _check_format(str(value), others)
     elif name == "replace":
@@ -162,6 +211,11 @@ def _metered(name: str, function: Any) -> Callable[..., Any]:  # noqa: ANN401 a 
 
     @functools.wraps(function)
     def metered(*args: Any, **kwargs: Any) -> object:  # noqa: ANN401 any value of a template
+        if name == "in" and len(args) == 2 and not kwargs and (is_found := _search(*args)) is not None:
+            return is_found
+        if name in _AT_CONSTANT_COST and isinstance(args[skipped], _CONTAINERS):
+            _charge_size((args[skipped + 1 :], kwargs))
+            return function(*args, **kwargs)
         _charge_size((args[skipped:], kwargs))
         _check_growth(name, args[skipped:], kwargs)
         return _charge_size(function(*args, **kwargs))
@@ -194,6 +248,9 @@ class _StepCountInserter(visitor.NodeTransformer):
             raise jinja2.TemplateAssertionError(f"No filter named {node.name!r}.", node.lineno)
         if isinstance(node, nodes.For) and node.recursive:
             raise jinja2.TemplateSyntaxError("recursive loops are not supported; use a macro instead", node.lineno)
+        if isinstance(node, nodes.Compare) and [operand.op for operand in node.ops] in (["in"], ["notin"]):
+            item, items = self.visit(node.expr), self.visit(node.ops[0].expr)
+            return template_dialect.apply_filter("_contained", item, nodes.Const(node.ops[0].op), items)
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
             node.iter = template_dialect.apply_filter("_looped", node.iter, nodes.Const(_step_cost(node)))
@@ -230,7 +287,17 @@ def _prevent_constant_folding(function: Callable[..., object]) -> Callable[..., 
     return jinja2.pass_context(lambda _context, *args: function(*args))
 
 
+def _concatenate(pieces: Iterable[str]) -> str:
+    """Join the output of a macro or of a block."""
+    pieces = list(pieces)
+    if sum(map(len, pieces)) > LARGEST_SIZE:
+        _check_size(LARGEST_SIZE + 1)
+    return "".join(pieces)
+
+
 class _Environment(template_dialect.Environment):
+    concat = staticmethod(_concatenate)
+
     def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:  # noqa: ANN401 any value of a template
         if operator in {"-", "/", "//"}:  # the result is no larger than the operands
             return super().call_binop(context, operator, left, right)
@@ -266,9 +333,14 @@ class _Environment(template_dialect.Environment):
         if isinstance(owner, str):
             _charge_size(owner)
             _charge_search_cost(owner, (*args, kwargs.get("sep")))
+        elif isinstance(__obj, runtime.Macro):  # what the macro does with a list or a map is charged there
+            _charge_size(tuple(None if isinstance(argument, list | dict) else argument for argument in args))
         else:
             _charge_size(args)
-        return _charge_size(super().call(__context, __obj, *args, **kwargs))
+        result = super().call(__context, __obj, *args, **kwargs)
+        # The methods of a map return only what exists already.
+        is_charged = isinstance(owner, dict) or (isinstance(__obj, Function) and __obj._counts_steps)  # noqa: SLF001 hidden from templates
+        return result if is_charged else _charge_size(result)
 
 
 @functools.cache
@@ -284,6 +356,7 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
     environment.filters = {name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS}
     environment.filters |= {name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()}
     environment.filters |= {
+        "_contained": jinja2.pass_context(_contains),
         "_weighed": _prevent_constant_folding(_charge_size),
         "_looped": _prevent_constant_folding(_metered_loop),
         "_spend": _prevent_constant_folding(lambda steps: METER.get().spend(steps)),

@@ -20,6 +20,7 @@ OWN_NAMES = ("site", "server", "role", "vars", "roles", "range", "namespace")
 """The names that Tiercast provides. A variable with the same name takes precedence."""
 HIDDEN = "hidden names"
 """The key under which a template's context holds Tiercast's values for the names that variables have taken over."""
+_WITH_DEFAULT = frozenset({"env", "get", "key"})
 _WITH_ATTRIBUTES = (
     template_values.TemplateObject,
     runtime.LoopContext,
@@ -101,6 +102,7 @@ class CheckInserter(visitor.NodeTransformer):
             operators = nodes.Const(tuple(operand.op for operand in node.ops))
             others = (operand.expr for operand in node.ops)
             return apply_filter("_compared", node.expr, operators, *others)
+        _mark_default(node)
         if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
             node.node = _rewrite_operand(node)
         elif isinstance(node, nodes.Concat):
@@ -112,6 +114,22 @@ class CheckInserter(visitor.NodeTransformer):
         if isinstance(node, nodes.If | nodes.CondExpr | nodes.For) and node.test is not None:
             node.test = _checked_condition(node.test)
         return node
+
+
+def _mark_default(node: nodes.Node) -> None:
+    """Mark the constant in `key(NAME, "")`, `map.get(NAME, "")`, `value | default("")` or `value or ""`."""
+
+    def marked(value: nodes.Expr) -> nodes.Expr:
+        return apply_filter("_defaulted", value) if isinstance(value, nodes.Const) else value
+
+    if isinstance(node, nodes.Or):
+        node.right = marked(node.right)
+    elif isinstance(node, nodes.Filter) and node.name in {"d", "default"}:
+        node.args[:1] = map(marked, node.args[:1])
+    elif isinstance(node, nodes.Call) and getattr(node.node, "attr", getattr(node.node, "name", "")) in _WITH_DEFAULT:
+        node.args[1:] = map(marked, node.args[1:])
+        for keyword in node.kwargs:
+            keyword.value = marked(keyword.value)
 
 
 def _checked_condition(node: Any) -> nodes.Expr:
@@ -161,6 +179,7 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "_compared": _compare,
     "_method": lambda context, owner, name: context.environment.method(owner, name),
     "_converted": lambda _context, value: template_values.to_text(value),
+    "_defaulted": lambda _context, value: template_values.as_default(value),
     "_sliced": _check_slice,
     "_spelled": lambda _context, number, spelling: template_values.number_literal(number, spelling),
     "_tested": lambda _context, value: template_filters.check_condition(value),

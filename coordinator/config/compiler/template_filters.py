@@ -14,9 +14,12 @@ from typing import Any
 import jinja2
 from jinja2 import filters, utils
 
-from coordinator.config.compiler import late_values, template_values, template_warnings
+from coordinator.config.compiler import late_values, template_conversions, template_values, template_warnings
 
-_OF_TEXT = frozenset({"capitalize", "format", "indent", "lower", "replace", "string", "title", "trim", "upper"})
+_BASE64 = frozenset({"b64decode", "b64encode"})
+_OF_TEXT = frozenset(
+    {*_BASE64, "capitalize", "format", "fromjson", "indent", "lower", "replace", "string", "title", "trim", "upper"}
+)
 _OF_ITEMS = frozenset({"count", "first", "join", "last", "length", "list", "reverse"})
 _ORDERING = frozenset({"max", "min", "sort", "unique"})
 _SELECTING = frozenset({"reject", "rejectattr", "select", "selectattr"})
@@ -150,6 +153,8 @@ def _check_trim(operation: str, text: str, args: Iterable[Any]) -> None:
 
 def _checked_text(name: str, value: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
     text, operation = template_values.to_text(value), f"`{name}`"
+    if name in _BASE64 and (matches := late_values.find_unresolved_placeholders(text)):
+        raise late_values.placeholder_error(operation, matches[0])
     if name == "replace":
         for other in (*args[:2], *kwargs.values()):
             template_values.to_text(other)
@@ -203,7 +208,9 @@ def adapted_filter(environment: jinja2.Environment, name: str) -> Callable[..., 
     def adapted(*args: Any, **kwargs: Any) -> object:
         value, others = args[skipped], args[skipped + 1 :]
         checked = _checked_input(environment, name, value, others, kwargs)
-        return function(*args[:skipped], checked, *others, **kwargs)
+        result = function(*args[:skipped], checked, *others, **kwargs)
+        stays_default = name in _OF_TEXT and not others and isinstance(value, template_values.DefaultText)
+        return template_values.as_default(result) if stays_default else result
 
     return adapted
 
@@ -252,8 +259,13 @@ def _tojson(value: Any, indent: int | str | None = None) -> str:
 
 
 _OWN: Mapping[str, Callable[..., Any]] = {
+    "b64decode": template_conversions.from_base64,
+    "b64encode": template_conversions.to_base64,
     "bool": template_values.bool_filter,
+    "float": template_conversions.to_float,
     "format": _format,
+    "fromjson": template_conversions.from_json,
+    "int": template_conversions.to_int,
     "join": _join,
     "lower": late_values.to_lower,
     "round": template_values.round_half_up,

@@ -43,6 +43,19 @@ class HintedError(jinja2.TemplateRuntimeError):
         self.hint = hint
 
 
+class DefaultText(str):
+    """Text that the template has given as a default. Unlike stored text, it may become 0 without a warning."""
+
+    __slots__ = ()
+
+
+def as_default(value: object) -> object:
+    """Return a default that the template has given, in place of a value that is missing."""
+    if value is None:
+        template_warnings.CURRENT.get().note_none(is_default=True)
+    return DefaultText(value) if type(value) is str else value
+
+
 class SpelledNumber:
     """A number that is printed as its author spelled it, such as `1.50` or `007`.
 
@@ -167,7 +180,8 @@ def to_output(value: object) -> str:
     ):
         return str(value)
     if value is None:
-        raise jinja2.TemplateRuntimeError("an expression evaluates to none, so there is no value to insert")
+        cause = template_warnings.CURRENT.get().cause_of_none
+        raise jinja2.TemplateRuntimeError(f"an expression evaluates to none, so there is no value to insert{cause}")
     if not isinstance(value, dict | list | tuple):
         raise HintedError(
             "this value cannot be printed; only text, numbers, booleans, lists and maps can",
@@ -198,7 +212,8 @@ def to_text(value: object) -> str:
     """Return the text that a filter or an operator makes of a value."""
     if value is None:
         template_warnings.record(
-            'converts a missing value to the text "None"', "give the value a default, as in `get(NAME, '')`"
+            f'converts a missing value to the text "None"{template_warnings.CURRENT.get().cause_of_none}',
+            "give the value a default, as in `get(NAME, '')`",
         )
         return str(value)
     return str(value) if isinstance(value, bool) and template_warnings.uses_0_3_rules() else to_output(value)

@@ -28,6 +28,15 @@ class Rendering(msgspec.Struct):
     """Records that the file depends on the compatibility mode."""
     doubts: dict[TemplateWarning, None] = {}
     is_mode_0_5: bool = False
+    rejects_wrong_numbers: bool = False
+    """Whether `int` and `float` fail on text that is not a number. Such a document is valid, and gets a warning."""
+    is_none_a_default: bool = False
+    """Whether the latest `none` that the template has received was its own default."""
+    cause_of_none: str = ""
+    """Otherwise, where that `none` came from, if that is known. The text continues a message."""
+
+    def note_none(self, cause: str = "", *, is_default: bool = False) -> None:
+        self.cause_of_none, self.is_none_a_default = cause and f" ({cause})", is_default
 
     @property
     def warnings(self) -> list[TemplateWarning]:

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.config import active_references, expansion, standby
 from coordinator.config.compiler import sandbox
-from tests.support.source_documents import TEXT, check_text, compiled, only_finding, roles, shop
+from tests.support.source_documents import TEXT, check, check_text, compiled, only_finding, roles, shop
 
 VARIABLES = {"variables": {"zones": {"b": [1, 2], "a": [3]}, "debug": False}}
 
@@ -43,6 +43,27 @@ def file(template, **attributes):
 def test_a_template_is_rendered_for_each_role(template, text):
     variables = {name: value for name, value in VARIABLES["variables"].items() if name in template}
     assert roles(file(template), {"variables": variables})["b002-shop1"].running_params["files"] == {"a.conf": text}
+
+
+@pytest.mark.parametrize("text", ["512M", ""])
+def test_text_that_is_no_number_still_becomes_0_but_causes_a_warning(text):
+    document = file(f"{{{{ '{text}' | int }}}} {{{{ missing | default('') | int }}}} {{{{ 'x' | int(1) }}}}")
+    assert only_finding(document).severity == "warning"
+    expanded = expansion.expand(check(document).document)
+    assert expanded.roles["b002-shop1"].running_params["files"] == {"a.conf": "0 0 1"}
+
+
+def test_json_and_base64_are_converted_unless_the_value_is_filled_in_later():
+    document = file("""{{ ('[1, "eA=="]' | fromjson)[1] | b64decode | b64encode }}""")
+    assert roles(document)["b002-shop1"].running_params["files"] == {"a.conf": "eA=="}
+    assert only_finding(file("{{ role.address | b64encode }}")).severity == "error"
+
+
+def test_a_search_in_a_long_list_is_cheap_and_still_sees_the_values_of_placeholders(monkeypatch):
+    monkeypatch.setattr(sandbox, "STEPS", 30_000)
+    names = "{% set names = range(600) | map('string') | list %}"
+    loop = "{% for name in names if name not in names %}x{% endfor %}{{ site.name in names + ['{site}'] }}"
+    assert roles(file(names + loop))["b002-shop1"].running_params["files"] == {"a.conf": "true"}
 
 
 def test_a_template_keeps_the_attributes_of_its_file():
@@ -123,6 +144,7 @@ def test_a_template_that_needs_too_much_is_rejected(template, monkeypatch):
         "{{ '{}'.format(1) }}",
         "{% include 'a' %}",
         "{{ lipsum() }}",
+        "{{ env('HOME', '') }}",
     ],
 )
 def test_a_template_can_use_only_what_is_offered(template):
