@@ -4,7 +4,7 @@
 
 import msgspec
 
-from coordinator.support.service_messages import DOWN, READY, STANDBY, UNKNOWN, Service, ServiceList
+from coordinator.support.service_messages import DOWN, READY, STANDBY, UNKNOWN, NameLookup, Service, ServiceList
 
 __all__ = ["DOWN", "READY", "STANDBY", "UNKNOWN", "ListServices", "Service", "ServiceList", "ServicesView"]
 
@@ -27,3 +27,5 @@ class ServicesView(msgspec.Struct, frozen=True):
     services: tuple[Service, ...]
     next: str = ""
     """The value of `after` for the next page, or an empty string on the last page."""
+    lookup: NameLookup | None = None
+    """If the request has `like`, whether the active document has that name at any site."""

@@ -115,6 +115,11 @@ def services(place: str, template: str = "") -> service_messages.ServiceList:
     return msgspec.json.decode(line, type=service_messages.ServiceList)
 
 
+def read_names(place: str, template: str = "") -> service_messages.LocalNames:
+    """Return the server's name and site, and look up the name of a service. Raises the same errors as `ask`."""
+    return msgspec.json.decode(ask(place, {"get": "names", "like": template}), type=service_messages.LocalNames)
+
+
 def watch_services(
     place: str,
     template: str = "",

@@ -1,8 +1,19 @@
 """Lists the services that a document places on a server. The module is pure."""
 
+from collections.abc import Collection, Container
+
 from coordinator import names
-from coordinator.config import expansion, model, references, topology
+from coordinator.config import expansion, findings, model, references, topology
 from coordinator.support import service_messages
+
+
+def look_up_name(name: str, templates: Collection[str], roles: Container[str]) -> service_messages.NameLookup:
+    """Return whether a document has a template or a role of this name. Only a template is suggested, because the
+    caller may not be allowed to see the roles of other sites.
+    """
+    if name in templates or name in roles:
+        return service_messages.NameLookup(is_defined=True)
+    return service_messages.NameLookup(similar_template=findings.nearest(name, templates))
 
 
 def list_for_server(expanded: expansion.Expanded, server: names.ServerName) -> tuple[service_messages.Service, ...]:

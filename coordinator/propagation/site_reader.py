@@ -7,9 +7,9 @@ documents. The cache is thread-safe without a lock. At worst, a document is inde
 import msgspec
 
 from coordinator import names
-from coordinator.config import document_index, excerpts, expansion
+from coordinator.config import document_index, excerpts, expansion, planned_services
 from coordinator.propagation.protocol import events
-from coordinator.support import redaction
+from coordinator.support import redaction, service_messages
 
 _KEPT = 2  # the documents that the process holds anyway: its current one, and the next or the previous one
 UNREADABLE = "invalid_document"
@@ -56,6 +56,14 @@ def read(body: bytes, server: names.ServerName, site: names.SiteName | None = No
 def server_names(body: bytes) -> list[names.ServerName]:
     """Return the names of all servers in the document."""
     return list(_cached_entry_for(body).index.servers.names())
+
+
+def look_up_service(body: bytes, name: str) -> service_messages.NameLookup:
+    """Return whether the whole document has a template or a role of this name."""
+    index = _cached_entry_for(body).index
+    return planned_services.look_up_name(
+        name, list(index.templates.names()), index.roles.by_names([names.RoleName(name)])
+    )
 
 
 def check_readable(body: bytes) -> events.Refusal | None:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator.support import decoding
+from coordinator.support import decoding, endpoints
 
 READY, STANDBY, DOWN, UNKNOWN = "ready", "standby", "down", "unknown"
 
@@ -26,6 +26,11 @@ class Service(msgspec.Struct, frozen=True, gc=False):
     state: Annotated[str, decoding.open_enum(READY, STANDBY, DOWN, UNKNOWN)]
     site: str = ""
 
+    @property
+    def endpoint(self) -> str | None:
+        """The address and the port, as in `10.1.1.11:8000` or `[fd00::11]:8000`, or None if either is missing."""
+        return str(endpoints.Endpoint(self.address, self.port)) if self.address and self.port else None
+
 
 class ServiceList(msgspec.Struct, frozen=True):
     """Services, sorted by site, role and server."""
@@ -42,6 +47,22 @@ class ServiceList(msgspec.Struct, frozen=True):
         if not template:
             return self
         return ServiceList(tuple(service for service in self.services if service.like == template))
+
+
+class NameLookup(msgspec.Struct, frozen=True):
+    """What the whole document knows about a name for which services were requested."""
+
+    is_defined: bool = False
+    """Whether a template or a role has the name, even if it has no instance."""
+    similar_template: str = ""
+
+
+class LocalNames(msgspec.Struct, frozen=True):
+    """A server's own name and site, and the lookup of the name in a local program's request."""
+
+    server: str
+    site: str
+    lookup: NameLookup = NameLookup()
 
 
 def build_list(services: Iterable[Service]) -> ServiceList:

@@ -340,6 +340,7 @@ _JSON: dict[str, Any] = {
     "request to follow the services of a peer": peer_replicas.WatchRequest,
     "services of a peer": service_stream.Report,
     "services of a server or a site": service_messages.ServiceList,
+    "names on the view socket": service_messages.LocalNames,
     "package of a revision": revision_package.Package,
     "piece of a revision's package": revision_package.PackageResponse,
     "ports request": port_messages.PortCheck,

@@ -108,6 +108,12 @@ class Service(NamedTuple):
     state: str
     site: str
 
+    @property
+    def endpoint(self) -> str | None:
+        """The address and the port, as in `10.1.1.11:8000` or `[fd00::11]:8000`, or None if either is missing."""
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.port}" if host and self.port else None
+
 
 class ServiceList(NamedTuple):
     """Services, sorted by role and server."""

@@ -6,6 +6,7 @@ import msgspec
 
 from coordinator.apitypes import services
 from coordinator.config import planned_services, selection, topology
+from coordinator.mic.config import kept_source, undone
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.support import service_messages
@@ -40,4 +41,15 @@ async def list_services(
         else:  # a server can speak only for itself
             listed += (msgspec.structs.replace(one, server=server, site=sites[server]) for one in report.services)
     matching = service_messages.build_list(listed).like(request.like)
-    return services.ServicesView(matching.services, page[-1] if len(page) < len(remaining) else "")
+    lookup = await _look_up_name(ctx, request.like) if request.like and not request.after else None
+    return services.ServicesView(matching.services, page[-1] if len(page) < len(remaining) else "", lookup)
+
+
+async def _look_up_name(ctx: context.RequestContext, name: str) -> service_messages.NameLookup:
+    document = ctx.state.expanded.document
+    lookup = planned_services.look_up_name(name, document.templates, document.roles)
+    if lookup.is_defined:
+        return lookup
+    # Only the source has a template that a `count` of 0 leaves without roles.
+    declared = await undone.declared_templates(await kept_source.current(ctx))
+    return service_messages.NameLookup(is_defined=True) if name in declared else lookup

@@ -9,8 +9,9 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, topology
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.protocol import objects
+from coordinator.support import service_messages
 
 
 class LocalRole(msgspec.Struct, frozen=True):
@@ -62,6 +63,12 @@ def build(own: objects.Admission | None, content: mirror.Content, expanded: expa
         place.control_address,
         roles,
     )
+
+
+def look_up_names(view: LocalView, document: bytes, service: str) -> service_messages.LocalNames:
+    """Return the server's own names, and whether the document defines `service`."""
+    lookup = site_reader.look_up_service(document, service) if document and service else service_messages.NameLookup()
+    return service_messages.LocalNames(view.server, view.site, lookup)
 
 
 def encode_line(outlook: LocalView, document: bytes | None) -> bytes:

@@ -9,7 +9,7 @@ Invariants:
 - Updates are never queued. A slow reader skips to the newest state.
 - Only root and the server agent's user may read the configuration.
 - Other users connect to `keys.sock`, and may use only the key prefixes that their roles list. They may also list
-  the services.
+  the services, and read the names of the server and its site.
 """
 
 import contextlib
@@ -62,7 +62,7 @@ ServiceSource = Callable[[str], AsyncGenerator[service_messages.ServiceList, Non
 class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A local program's request on the socket. Exactly one of `get`, `watch` and `write` is set."""
 
-    get: Literal[What, "keys", "services"] | None = None
+    get: Literal[What, "keys", "services", "names"] | None = None
     watch: Literal[What, "keys", "services"] | None = None
     key: str = ""
     prefix: bool = False
@@ -206,6 +206,9 @@ class LocalViewServer:
             await _while_connected(
                 stream, functools.partial(self._stream_services, stream, request, None if is_owner else uid)
             )
+            return
+        if subject == "names":
+            await _send(stream, local_view.look_up_names(*self._get_view(), request.like))
             return
         if not is_owner:
             raise errors.NotAllowedError("only root and the server agent's user may read the configuration")

@@ -55,6 +55,14 @@ async def test_an_older_server_is_unknown_although_its_ack_says_ready():
     assert rows == [("north", "n1", role, "unknown") for role in ("shop-n1", "web1")]
 
 
+@pytest.mark.parametrize(("name", "is_defined"), [("shop-c1", True), ("shopp", False)])
+async def test_a_name_is_looked_up_in_the_whole_document(name, is_defined):
+    system = await System().begin()
+    request = services.ListServices(site="north", like=name)
+    _code, view = await system.world.ask(system.mic, base.Verb.SERVICES, request)
+    assert view["lookup"]["is_defined"] is is_defined
+
+
 async def test_the_pages_cover_every_server_once():
     system, rows, after = await System().begin(), [], ""
     while after or not rows:
