@@ -275,7 +275,7 @@ def describe_obstacle(lock: str, queued: list[kv.Item]) -> str:
         return ""
     advice = "delete the keys that never expire" if lasting else "wait until they are released"
     return (
-        f"the lock {lock} is blocked by {' and '.join(causes)} below its name; "
+        f"the lock {wording.escape_line_breaks(lock)} is blocked by {' and '.join(causes)} below its name; "
         f"choose a lock name that has no keys below it, or {advice}"
     )
 

@@ -480,6 +480,7 @@ def keep_alive(number: int, *, once: bool) -> int:
     The command renews the lease each time that a third of the lease's time to live has passed.
     """
     console = session.current()
+    click.get_current_context().with_resource(kv_programs.as_service())
     try:
         while True:
             renewed_lease = kv_requests.post(console, f"leases/{number}/keepalive").as_(apitypes_kv.Lease)

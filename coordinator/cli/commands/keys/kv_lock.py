@@ -25,6 +25,7 @@ from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
 from coordinator.client import api_client, key_requests, time_limits
+from coordinator.support import wording
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL
@@ -218,7 +219,7 @@ def lock(key: str, ttl: float, timeout: float | None, limit: int = 1) -> int:
                 _wait_for_lock(console, key, lease, deadline_s)
             lease.client.deadline = math.inf
             variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
-            return run(console, lease, f"the lock {key}", variables).code
+            return run(console, lease, f"the lock {wording.escape_line_breaks(key)}", variables).code
         except LostError:  # the lease expired while waiting, so join the queue again
             continue
         finally:
@@ -239,12 +240,13 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
             blocker = key_requests.describe_obstacle(key, before)
             if announced != blocker:
                 position = max(1, len(before) - lease.limit + 1)
-                console.message(blocker or f"{key} is locked; waiting at position {position} in the queue")
+                name = wording.escape_line_breaks(key)
+                console.message(blocker or f"{name} is locked; waiting at position {position} in the queue")
                 announced = blocker
             left_s = min(lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic())
             if left_s <= 0:
                 raise errors.TimedOutError(
-                    f"{key} is still locked after the timeout",
+                    f"{wording.escape_line_breaks(key)} is still locked after the timeout",
                     hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
                 )
             _wait_for_change(console, key, lease, (before, revision), left_s)
@@ -252,7 +254,8 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
             if api_client.code_of(error) not in errors.RECOVERABLE:
                 raise
             if (left_s := lease.client.deadline - console.clock.monotonic()) <= 0:
-                raise errors.TimedOutError(f"gave up waiting for the lock {key}", hint=error.message) from error
+                message = f"gave up waiting for the lock {wording.escape_line_breaks(key)}"
+                raise errors.TimedOutError(message, hint=error.message) from error
             console.progress(f"{error.message}; retrying")
             console.sleep(min(kv_requests.AGAIN_S, left_s))
         lease.renew()

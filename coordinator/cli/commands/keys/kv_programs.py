@@ -8,6 +8,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 
@@ -35,6 +36,10 @@ class Command(click.Command):
             raise click.UsageError("a command is required after --", ctx)
         ctx.meta[__name__] = tuple(args[at + 1 :])
         return super().parse_args(ctx, args[:at])
+
+    def invoke(self, ctx: click.Context) -> object:
+        with as_service():
+            return super().invoke(ctx)
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return [*super().collect_usage_pieces(ctx), self.usage]
@@ -93,8 +98,26 @@ def exit_on_signals() -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def as_service() -> Iterator[None]:
+    """Reap the children that nobody waits for. As the first process of a container, also exit on SIGTERM and SIGHUP,
+    which the kernel delivers to that process only if it has a handler.
+    """
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            # SIGCHLD cannot stay ignored: the kernel would discard each exit status, and a failed command would pass.
+            previous = signal.signal(signal.SIGCHLD, lambda *_: user_command.reap_orphans())
+            stack.callback(signal.signal, signal.SIGCHLD, previous)
+        if os.getpid() == 1:
+            user_command.reap_orphans()
+            stack.enter_context(exit_on_signals())
+        yield
+
+
+@contextlib.contextmanager
 def _signal_handler(handler: Callable[[int, FrameType | None], None], *numbers: signal.Signals) -> Iterator[None]:
-    before = {number: signal.signal(number, handler) for number in numbers}
+    """Handle those of the signals that the caller does not ignore, as `nohup` ignores SIGHUP."""
+    heeded = [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
+    before = {number: signal.signal(number, handler) for number in heeded}
     try:
         yield
     finally:

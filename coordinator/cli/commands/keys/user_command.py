@@ -1,5 +1,4 @@
-"""Runs a user's command for `kv lock` and `kv watch`, and stops the command together with every process that it
-started.
+"""Runs a user's command for a `kv` command, and stops the command together with every process that it started.
 
 The command stays in the process group of `tiercast`, so the command can use the terminal. While the command runs,
 `tiercast` adopts its orphaned descendants, so that a descendant can still be found after its parent has exited.
@@ -9,8 +8,10 @@ import contextlib
 import os
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from typing import IO
 
 from coordinator import effects, errors, limits
 from coordinator.cli.commands.keys import watchdog
@@ -20,6 +21,21 @@ from coordinator.support import redaction, syscalls
 POLL_S = 0.05
 _left_running: set[int] = set()
 """Adopted processes that earlier commands left running. This process must reap them when they exit."""
+_running: list[int] = []
+"""The pid of the current command, whose exit status belongs to its `Popen`, or 0 while the command is being started."""
+
+
+def reap_orphans() -> None:
+    """Reap the children that have exited and that nobody waits for. The first process of a container inherits every
+    orphan of that container.
+    """
+    if 0 in _running:
+        return
+    exited = process_tree.exited_children() - set(_running)
+    for pid in exited if os.getpid() == 1 else exited & _left_running:
+        _left_running.discard(pid)
+        with contextlib.suppress(ChildProcessError):
+            os.waitpid(pid, os.WNOHANG)
 
 
 class UserCommand:
@@ -70,6 +86,12 @@ class UserCommand:
         self._kill_at = time.monotonic()
         self.send_signal(signal.SIGKILL)
 
+    def kill_and_wait(self) -> None:
+        """Like `kill`, and wait for the processes, unless the kernel cannot kill them."""
+        self.kill()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.wait(limits.STOP_TIMEOUT_S)
+
     def reap(self) -> None:
         """Reap the command's orphaned descendants that have exited, so that they do not remain as zombies."""
         foreign = self._other_children - _left_running
@@ -104,23 +126,58 @@ def start(
     *,
     is_tied: bool = False,
     mark: int = 0,
+    output: IO[bytes] | None = None,
 ) -> Iterator[UserCommand]:
-    """Start a command. If `is_tied`, the command is killed when this process is. `mark` comes from
-    `watchdog.kill_marked_on_death`, and extends that to its descendants. Raises `UsageError` if the command cannot be
-    started.
+    """Start a command, and kill it if this process exits within the block.
+
+    If `is_tied`, the command is also killed when this process is. `mark` comes from `watchdog.kill_marked_on_death`,
+    and extends that to its descendants. `output` receives stdout and stderr. Raises `UsageError` if the command cannot
+    be started.
     """
     other_children = _children()
     process_tree.set_subreaper()
+    _running.append(0)
+    command = None
     try:
-        command = UserCommand(spawn(words, environment, stdin, is_tied=is_tied, mark=mark), other_children)
+        with _deferring_stop_signals():
+            process = spawn(words, environment, stdin, is_tied=is_tied, mark=mark, output=output)
+            _running[-1] = process.pid
+            command = UserCommand(process, other_children)
         yield command
-        command.reap()
-        _left_running.update(_children() - other_children)
+    except (SystemExit, KeyboardInterrupt):
+        if command is not None and command.process.returncode is None:
+            command.kill_and_wait()
+        raise
     finally:
+        _left_running.update(_children() - other_children - set(_running))
         process_tree.set_subreaper(enabled=False)
+        _running.pop()
+        reap_orphans()
+
+
+@contextlib.contextmanager
+def _deferring_stop_signals() -> Iterator[None]:
+    """Run the handlers of stop signals after the block. Unlike a signal mask, this does not pass to a child."""
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = [
+        one for one in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT) if is_main and callable(signal.getsignal(one))
+    ]
+    received: list[int] = []
+    handlers = {one: signal.signal(one, lambda number, _frame: received.append(number)) for one in numbers}
+    try:
+        yield
+    finally:
+        for one, handler in handlers.items():
+            signal.signal(one, handler)
+        for number in received:
+            signal.raise_signal(number)
 
 
 def _children() -> frozenset[int]:
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:  # the usual case needs no scan of all processes
+        return frozenset()
     own = os.getpid()
     return frozenset(stat.pid for stat in procfs.processes() if stat.parent == own) | process_tree.exited_children()
 
@@ -132,6 +189,7 @@ def spawn(
     *,
     is_tied: bool = False,
     mark: int = 0,
+    output: IO[bytes] | None = None,
 ) -> "subprocess.Popen[bytes]":
     parent = os.getpid()
 
@@ -147,6 +205,8 @@ def spawn(
             words,
             env=environment,
             stdin=stdin,
+            stdout=output,
+            stderr=output,
             preexec_fn=tie if is_tied else None,  # noqa: PLW1509 `tie` takes no lock
         )
     except (OSError, ValueError) as error:
