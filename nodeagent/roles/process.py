@@ -16,9 +16,9 @@ import pathlib
 
 import anyio
 
-from coordinator import effects, role
-from coordinator.host import logs, ticks
-from coordinator.support import redaction
+from coordinator import effects, limits, role
+from coordinator.host import logs, program_problems, ticks
+from coordinator.support import redaction, wording
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,
@@ -40,6 +40,7 @@ from nodeagent.roles.programs import (
 from nodeagent.supervision import exits, machine, orphans, supervisor
 
 DRIFT_INTERVAL_S = 10.0
+PROBLEM_INTERVAL_S = 10.0  # a failure that the next few attempts overcome is no problem
 RELOAD_PAUSE_S = 0.1
 RELOAD_TAKEN_S = 30.0  # a program that has not read its files by then never will
 HOOK_TIMEOUT_S = 4.0  # of `post_stop`, which must fit into limits.NODE_STOP_TIMEOUT_S after the longest stop
@@ -67,6 +68,8 @@ class ProcessRole:
         self._already_done = False
         self._start_failure = ""
         self._drifted: tuple[str, ...] = ()
+        self._problem = ""
+        """What the program has kept reporting through `program_problems`."""
         self._pre_start: anyio.CancelScope | None = None
         self._desired = machine.DesiredState.STOPPED
         self._stop_reason = exits.STOP
@@ -101,6 +104,7 @@ class ProcessRole:
         self._supervisor = self._create_supervisor(params, context)
         context.background(self._supervisor.run)
         context.background(self._watch_file_drift)
+        context.background(self._watch_problems)
         if params.standby is not None:
             instance = self._create_mode_controller(mode_tracker.STOPPED)
             await instance.detect_data_regression()
@@ -207,6 +211,9 @@ class ProcessRole:
         if self._drifted and report.health is role.Health.HEALTHY:
             detail = f"files were modified on this server: {', '.join(self._drifted)}"
             return role.Report(role.Health.HEALTHY, role.DRIFT, detail)
+        if self._problem and report == readiness.HEALTHY:
+            detail = wording.shorten(f"the program is running; it reports: {self._problem}", limits.DETAIL_CHARACTERS)
+            return role.Report(role.Health.HEALTHY, role.PROGRAM_PROBLEM, detail)
         ignored_stop = self._record.was_killed and self._program.params.stop.signal != "SIGKILL"
         if report == readiness.HEALTHY and ignored_stop:
             detail = "the previous run did not exit within stop.timeout and was killed"
@@ -338,6 +345,17 @@ class ProcessRole:
 
     # --- process ---------------------------------------------------------------------------------------------------
 
+    async def _watch_problems(self) -> None:
+        """Report a problem of the program once two checks in a row have found one."""
+        previous = ""
+        while True:
+            await ticks.sleep_until_tick(PROBLEM_INTERVAL_S)
+            current = program_problems.read(self._program.state)
+            if (lasting := previous and current) != self._problem:
+                self._problem = lasting
+                self._program.context.changed()
+            previous = current
+
     def _create_supervisor(
         self, params: process_params.ProcessParams, context: role.Context
     ) -> supervisor.ProcessSupervisor:
@@ -372,6 +390,7 @@ class ProcessRole:
         if self._activity is not None:
             self._activity.check_data_before_start()
         self._tree.reset()
+        program_problems.clear(current.state)
         self._record.begin()
         try:
             current.enforce_limits()  # the cgroup was removed together with the previous run

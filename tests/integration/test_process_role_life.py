@@ -13,7 +13,7 @@ import pytest
 
 from bench import ports
 from coordinator import names
-from coordinator.host import process_tree, procfs
+from coordinator.host import process_tree, procfs, program_problems
 from nodeagent.roles import process
 from nodeagent.roles.programs import watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
@@ -196,6 +196,28 @@ async def test_files_changed_by_hand_are_named_and_put_right(
         conf.write_text("edited", encoding="utf-8")
         await conditions.eventually(lambda: conf.read_text(encoding="utf-8") == "one")
         await conditions.eventually(lambda: "one" in node.output("web1").splitlines()[-1])
+
+
+@asynchronous
+async def test_a_lasting_problem_of_a_program_is_reported_until_it_ends_or_the_program_restarts(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process, "PROBLEM_INTERVAL_S", 0.1)
+    port, state = ports.free(), tmp_path / "state" / "web1"
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(service(port, "one"))
+        await node.reaches("ready")
+        for end in (
+            lambda: program_problems.report(state, "out", ""),
+            lambda: node.take(service(port, "one", environment={"NEW": "1"})),
+        ):
+            program_problems.report(state, "out", "the check failed:\nits output")
+            await conditions.eventually(lambda: node.acks[-1].roles[0].code == "program_problem")
+            assert node.acks[-1].roles[0].detail.endswith("; it reports: the check failed:")
+            end()
+            await conditions.eventually(
+                lambda: (node.acks[-1].level.label, node.acks[-1].roles[0].code) == ("ready", "")
+            )
 
 
 @asynchronous

@@ -25,6 +25,7 @@ _WARNINGS = {
     role.UNSTABLE: "keeps crashing",
     role.CONNECTION_ERRORS: "fails to serve some connections",
     role.NOT_LISTENING: "cannot open a socket",
+    role.PROGRAM_PROBLEM: "keeps reporting a problem",
 }
 """The end of the summary for each warning of a healthy role."""
 

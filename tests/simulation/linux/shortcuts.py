@@ -22,6 +22,7 @@ NEVER_S, RARELY_S = 1e6, 30.0
 def install():
     # These loops look for damage that nobody does here, or repeat work that a notification has already caused.
     unix_socket.CHECK_INTERVAL_S = reaping.ROUND_S = node.LOG_LOOKED_AT_S = process.DRIFT_INTERVAL_S = NEVER_S
+    process.PROBLEM_INTERVAL_S = NEVER_S
     certificate_renewal.IDLE_POLL_FACTOR = 1
     certificate_renewal.POLL_INTERVAL_S = credentials.POLL_INTERVAL_S = store_orders.AGAIN_S = RARELY_S
     probe_starter.AFTER_RUNS = NEVER_S  # the simulated machines start a command at no cost
