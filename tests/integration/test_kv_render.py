@@ -9,6 +9,7 @@ import os
 import pathlib
 import re
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -51,13 +52,21 @@ def nginx_template(root):
     return f"pid {root}/nginx.pid;\n{text}"
 
 
+def reload_script(root):
+    page = (manual.DOCS / "reference" / "render.md").read_text(encoding="utf-8")
+    return re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1].replace("/run/", f"{root}/")
+
+
 def document_for(root):
     nginx = ["nginx", "-e", "stderr", "-c", f"{root}/nginx.conf"]
-    render = ["tiercast", "kv", "render", "--local", "--watch", "{files}/nginx.j2", f"{root}/nginx.conf"]
+    render = ["tiercast", "kv", "render", "--local", "--watch", "--strict", "{files}/nginx.j2", f"{root}/nginx.conf"]
     upstreams = {
-        "command": [cluster.command(), *render[1:], "--check", "nginx -e stderr -t -c {file}", "--", *nginx, "-s",
-        "reload"],
-        "files": {"nginx.j2": {"text": nginx_template(root), "placeholders": False}},
+        "command": [cluster.command(), *render[1:], "--check", "nginx -e stderr -t -c {file}", "--", "sh",
+        "{files}/reload.sh"],
+        "files": {
+            "nginx.j2": {"text": nginx_template(root), "placeholders": False},
+            "reload.sh": {"text": reload_script(root), "placeholders": False},
+        },
         "ready": {"exec": ["test", "-e", f"{root}/nginx.conf"]},
     }  # fmt: skip
     shop = {
@@ -177,6 +186,45 @@ def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
     assert not world.client.get_prefix("services/")
 
 
+def test_the_example_of_confd_renders(world, tmp_path):
+    page = (manual.DOCS / "how-to" / "convert-from-confd.md").read_text(encoding="utf-8")
+    text, script = (re.search(rf"```{kind}\n(.*?)```", page, re.DOTALL)[1] for kind in ("jinja", "sh"))
+    (tmp_path / "apps.j2").write_text(text)
+    environment = {**os.environ, "PATH": f"{os.path.dirname(cluster.command())}:{os.defpath}"}  # noqa: PTH120 text
+    output = subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, env=environment, text=True)
+    assert output.endswith("\nupstream shop {\n  server shop-a.example:8000;\n}\n")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("arguments", [("render", "--watch", "t.j2", "-"), ("watch", "--initial", "flags/port")])
+def test_as_the_first_process_of_a_container_a_watch_reaps_orphans_and_stops(world, tmp_path, arguments):
+    def children(pid):
+        return pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+
+    (tmp_path / "t.j2").write_text("{{ key('flags/port') }}\n")
+    container = ["unshare", "--pid", "--kill-child", "--mount-proc", "sh", "-c", 'sleep 600 & exec "$@"', "-"]
+    command = [*container, cluster.command(), "kv", *arguments]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert "8080" in process.stdout.readline()
+            (first,) = children(process.pid)
+            os.kill(int(children(first)[0]), signal.SIGKILL)
+            conditions.until(lambda: not children(first), "the orphan is reaped")
+            os.kill(int(first), signal.SIGTERM)
+            assert process.wait(60) == 128 + signal.SIGTERM
+        finally:
+            process.kill()
+
+
+@pytest.mark.root
+def test_the_error_for_a_mounted_file_names_the_cause(world, tmp_path):
+    (tmp_path / "t.j2").write_text("new")
+    script = 'touch out other && mount --bind other out && exec "$0" kv render t.j2 out'
+    command = ["unshare", "--mount", "sh", "-c", script, cluster.command()]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.returncode, "mount point" in result.stderr) == (64, True)
+
+
 def test_a_registration_returns_after_its_lease_has_ended(world, monkeypatch):
     monkeypatch.setattr(leases, "FAILOVER_S", 600.0)  # even a long lease is then renewed every second
     with world.client.register("services/a", "here", ttl=600):
@@ -272,6 +320,17 @@ def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_
         conditions.until(is_current, lambda: (expected, world.log_ends(20)), ignoring=(OSError,))
 
     wait_for_upstreams(both)
+    (tmp_path / "names.j2").write_text(
+        "{{ server }} {{ site.name }}{{ (services('mic1') + services('shopp')) | join }}"
+    )
+    names = world.run("kv", "render", "--dir", str(world.directory("north-a")), str(tmp_path / "names.j2"), "-")
+    assert (names.out, re.findall(r"warning: .*; (.*)", names.stderr)) == ("north-a north", ["did you mean 'shop'?"])
+    with socket.create_server((ADDRESSES["north-a"], 8081)):
+        world.client.put("flags/port", "8081")
+        conditions.until(
+            lambda: "but the command exited with code 1" in world.run("status").out, "status has a problem"
+        )
+        world.client.put("flags/port", "8080")
     template = "{{ key('flags/note', 'none') }} {{ services('shop', site='north') | length }}"
     with watching(tmp_path, template):
         wait_for_text(tmp_path / "out", "none 2")

@@ -15,7 +15,7 @@ import pytest
 from coordinator import effects, errors, role
 from coordinator.cli.commands.keys.render import output_file
 from coordinator.config import standby
-from coordinator.host import safe_files, settings
+from coordinator.host import program_problems, safe_files, settings
 from nodeagent import testing
 from nodeagent.main import clean, leave_system
 from nodeagent.roles import process_params, process_type
@@ -48,13 +48,14 @@ class Server:
         for folder in (self.layout.nodes, self.files.directory, self.state / "data", self.guarded / "shop"):
             folder.mkdir(mode=0o700, parents=True)
         self.guarded.chmod(0o700)
+        (self.state / "files/.problems").mkdir()
         for name in ("file", "shop.conf", "shop/shop.conf", ".shop.done", ".stopped", ".data", ".drained"):
             (self.guarded / name).write_bytes(SECRET)
             (self.guarded / name).chmod(0o700)
         self.hand_over(USER.pw_name)
 
     def hand_over(self, user):
-        for folder in (self.state, self.files.directory.parent, self.files.directory):
+        for folder in (self.state, self.files.directory.parent, self.files.directory, self.state / "files/.problems"):
             accounts.chown_directory(folder, self.layout.root, accounts.find(user, None), self.state)
 
     def plant(self, name, kind):
@@ -163,9 +164,15 @@ def plan_sandbox(server):
 def render(server):
     file = output_file.OutputFile(server.state / "data/file")
     file.remove_leftovers()
-    assert file.update(b"tax 7", lambda _path: None, needs_reload=True)
+    with file.stage(b"tax 7") as new:
+        new.install(True)
     assert file.is_reload_pending()
     file.record_reload()
+
+
+def pass_on_problem(server):
+    assert "root" not in program_problems.read(server.state)
+    program_problems.clear(server.state)
 
 
 def delete(server):
@@ -188,6 +195,7 @@ OPERATIONS = {
     download: ("data", "data/file"),
     upload: ("data", "data/file"),
     render: ("data", "data/file", "data/.file.reload", "data/.file.4194305.new"),
+    pass_on_problem: ("files", "files/.problems", "files/.problems/0"),
     check_command: ("data", "data/file"),
     plan_sandbox: ("data",),
     delete: (*FOLDERS, "data"),

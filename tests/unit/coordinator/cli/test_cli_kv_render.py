@@ -1,26 +1,43 @@
 """`kv render` without `--watch`, its templates and its file, and `kv watch --initial`."""
 
+import contextlib
 import os
+import pathlib
+import signal
 import stat
 
 import pytest
 
+from coordinator import errors
 from coordinator.apitypes import base, kv, services
 from coordinator.cli.commands.keys.render import renderer, snapshot, template
 from coordinator.client import local_socket
-from coordinator.config.compiler import placeholders
+from coordinator.config import planned_services
+from coordinator.config.compiler import placeholders, sandbox
 from tests.support import terminal
 
 Verb = base.Verb
 
 
 class Data:
-    """A `template.Reader` with fixed content."""
+    """A `functions.Reader` with fixed content. Like a server, it returns the published part of a prefix."""
 
-    def __init__(self, keys, instances=()):
-        self.keys, self.instances = keys, instances
+    def __init__(self, keys, instances=(), published="/"):
+        self.keys, self.instances, self.published, self.reads = keys, instances, published, 0
+
+    def look_up_service(self, name):
+        return planned_services.look_up_name(name, ["shop", "elsewhere"], [])
+
+    def find_unknown_sites(self, sites):
+        return [(f"there is no site {sites}", "")]
+
+    def read_place(self):
+        return "b001-a", "b001"
 
     def read_keys(self, selection):
+        self.reads += 1
+        if not selection.name.startswith(self.published) and not selection.contains(self.published):
+            raise errors.UsageError(f"{selection.name} is not published")
         return {key: value for key, value in self.keys.items() if selection.contains(key)}
 
     def read_services(self, site):
@@ -92,7 +109,19 @@ def test_the_largest_value_fits_into_a_file():
         ("{{ key(nothing) }}", "'nothing' is not defined"),
         ("{{ key('') }}", "must not be empty"),
         ("{{ keys('/acks/') }}", "no snapshot"),
-        ("{{ site.name }}", "'site' is not defined"),
+        ("{{ role.name }}", "'role' is not defined"),
+        ("{{ site._read }}", "not defined"),
+        ("{{ key._counts_steps }}", "not defined"),
+        ("{{ env('NONE') }}", "NONE is not set"),
+        ("{{ '{' | fromjson }}", "as JSON"),
+        ("{{ ('[' * 60000) | fromjson }}", "as JSON"),
+        (r"""{{ '"\\ud800"' | fromjson }}""", "as JSON"),
+        ("{{ 'a!==' | b64decode }}", "not base64"),
+        ("{{ '/w==' | b64decode }}", "not UTF-8"),
+        (
+            "{% set a = 'x' * 4000000 %}{% set b %}{% for _ in range(14) %}{{ a }}{% endfor %}{% endset %}{{ b }}",
+            "too large",
+        ),
         ("{{ 1 | nothing }}", "unknown filter"),
         ("{% if %}", "expression"),
         ("{% include 'other' %}", "cannot include"),
@@ -108,6 +137,192 @@ def test_an_error_names_its_line(line, reason):
 
 def test_the_text_false_as_a_condition_causes_a_warning():
     assert "line 1" in render("{% if key('a') %}on{% endif %}", a=b"false").warnings[0]
+
+
+@pytest.mark.parametrize("value", ["512M", "1,000", "\ufeff1000", "ten"])
+@pytest.mark.parametrize("expression", ["key('a') | int", "key('a', 5) | float", "key('none', key('a')) | trim | int"])
+def test_stored_text_that_is_no_number_is_an_error(expression, value):
+    with pytest.raises(template.TemplateError, match="to a number"):
+        render(f"{{{{ {expression} }}}}", a=value.encode())
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected", "warnings"),
+    [
+        ("key('empty') | int", "0", 1),
+        ("key('empty', '') | int", "0", 1),
+        ("key('none', '') | int", "0", 0),
+        ("key('none', default='off') | trim | int", "0", 0),
+        ("key('none', none) | int", "0", 0),
+        ("keys('').get('none', '') | int", "0", 0),
+        ("keys('').get('none') | int", "0", 1),
+        ("key('empty') | int(7)", "7", 0),
+        ("key('a') | int(default=7)", "7", 0),
+        ("' 12\\n' | int + '1.9' | int + 'ff' | int(base=16)", "268", 0),
+        ("keys('a/*') | length", "0", 1),
+        ("dirs('*') | length", "0", 1),
+        ("keys('/a') | length", "0", 1),
+    ],
+)
+def test_a_mistake_causes_a_warning_and_a_default_does_not(expression, expected, warnings):
+    result = render(f"{{{{ {expression} }}}}", empty=b"", a=b"512M")
+    assert (result.text, len(result.warnings)) == (expected, warnings)
+
+
+INSTANCES = (
+    services.Service("shop1", "shop", "a", "fd00::1", 80, "ready", "b001"),
+    services.Service("shop", "", "a", "10.0.0.3", 81, "ready", "b001"),
+    services.Service("till", "", "b", "10.0.0.2", 82, "ready", "b001"),
+    services.Service("worker", "", "b", "10.0.0.2", None, "ready", "b001"),
+    services.Service("idle", "", "b", "10.0.0.2", 83, "down", "b001"),
+)
+
+
+@pytest.mark.parametrize(
+    ("name", "expected", "warning"),
+    [
+        ("shop", "[fd00::1]:80", ""),
+        ("till", "10.0.0.2:82", ""),
+        ("idle", "", ""),
+        ("elsewhere", "", ""),
+        ("shopp", "", "did you mean 'shop'?"),
+        ("tills", "", "did you mean 'till'?"),
+        ("elsewere", "", "did you mean 'elsewhere'?"),
+    ],
+)
+def test_services_are_found_by_template_or_role_and_an_unknown_name_causes_a_warning(name, expected, warning):
+    text = f"{{{{ services('{name}') | join(attribute='endpoint') }}}}"
+    result = template.render("t.j2", text, Data({}, INSTANCES))
+    assert (result.text, [one.rpartition("; ")[2] for one in result.warnings]) == (expected, [warning] * bool(warning))
+
+
+def test_an_unknown_site_causes_a_warning():
+    assert "no site nroth" in render("{{ services('shop', site='nroth') | length }}").warnings[0]
+
+
+@pytest.mark.parametrize("field", ["port", "port + 1", "endpoint", "Address"])
+def test_an_error_about_an_instance_names_it(field):
+    text = f"{{% for one in services('worker') %}}{{{{ one.{field} }}}}{{% endfor %}}"
+    with pytest.raises(template.TemplateError, match="the instance worker on b has no"):
+        template.render("t.j2", text, Data({}, INSTANCES))
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("(key('one/json') | fromjson).a[0] + 1", "2"),
+        ("key('one/json') | fromjson | join(',')", "a,b"),
+        ("'ü?>' | b64encode ~ 'w7w_\\nPg' | b64decode", "w7w/Pg==ü?>"),
+        ("(dirs('') + dirs('one') + dirs('/kv/')) | join(',')", "one,one-b,x,app,other"),
+        ("env('A') ~ env('B', 'b') ~ key('/kv/other/a')", "ab3"),
+        ("server.name ~ site ~ (site == 'b001') ~ (site in ['b002'])", "b001-ab001truefalse"),
+    ],
+)
+def test_the_functions_that_templates_of_confd_need(expression, expected):
+    keys = {"app/one/json": b'{"b": null, "a": [1]}', "app/one/x/y": b"", "app/one-b/z": b"", "other/a": b"3"}
+    data = Data({f"/kv/{name}": value for name, value in keys.items()})
+    assert template.render("t.j2", f"{{{{ {expression} }}}}", data, {"A": "a"}, "/kv/app/").text == expected
+
+
+HOSTS = {f"/kv/hosts/h{n}/{field}": b"1" for n in range(1000) for field in ("address", "port")[: 1 + n % 2]}
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "name ~ '/port' in hosts",
+        "not (name ~ '/port') not in hosts.keys()",
+        "(name ~ '/port') is in names",
+        "name ~ '/port' in keys('hosts/')",
+        "'port' in keys('hosts/' ~ name ~ '/')",
+        "key('hosts/' ~ name ~ '/port', '')",
+        "hosts is defined and hosts | length and has_port(hosts, name)",
+    ],
+)
+def test_the_work_and_the_requests_of_a_loop_do_not_grow_with_the_square_of_the_keys(monkeypatch, expression):
+    monkeypatch.setattr(sandbox, "STEPS", 1000)
+    text = (
+        "{% macro has_port(all, name) %}{{ all.get(name ~ '/port', '') }}{% endmacro %}"
+        "{% set hosts = keys('hosts/') %}{% set names = hosts | list %}"
+        f"{{% for name in dirs('hosts') if {expression} %}}x{{% endfor %}}"
+    )
+    data = Data(HOSTS)
+    assert (len(template.render("t.j2", text, data).text), data.reads <= 2) == (500, True)
+
+
+def test_many_separate_keys_of_one_folder_are_read_together():
+    data = Data(HOSTS)
+    text = "{% for n in range(1000) %}{{ key('hosts/h' ~ n ~ '/port', '') }}{% endfor %}"
+    assert (len(template.render("t.j2", text, data).text), data.reads < 40) == (500, True)
+
+
+def test_a_key_that_is_not_published_is_not_taken_for_missing_after_its_prefix_was_read():
+    with pytest.raises(errors.UsageError):
+        template.render("t.j2", "{{ keys('a/') | length }}{{ key('a/c', '') }}", Data({}, published="/kv/a/b/"))
+
+
+def test_the_name_of_a_key_cannot_start_a_line(cli):
+    cli.system.answers[Verb.KV_GET] = [listing(7, a="x*\nupdated out"), listing(7)]
+    (cli.folder / "t.j2").write_text("{{ key(key('a')) }}")
+    assert "\nupdated" not in cli.render().stderr
+    assert "\n" not in render("{{ key(key('a'), '') }}", a=b"*\n").warnings[0]
+
+
+def test_with_strict_a_warning_keeps_the_old_file(cli):
+    cli.system.answers[Verb.KV_GET] = listing(7, a="")
+    (cli.folder / "t.j2").write_text("{{ key('a') | int }}")
+    assert (cli.render("--strict").exit, cli.file.read_text()) == (3, "old")
+    assert (cli.render().exit, cli.file.read_text()) == (0, "0")
+
+
+@pytest.mark.parametrize("prefix", ["app", "app/", "/kv/app"])
+def test_the_key_prefix_is_a_folder(cli, prefix):
+    cli.render("--key-prefix", prefix)
+    assert cli.system.request(Verb.KV_GET).key == "/kv/app/a"
+
+
+@pytest.mark.parametrize("file", ["-", "/dev/stdout", "/dev/fd/1", "link"])
+def test_the_result_can_be_printed(cli, file):
+    (cli.folder / "link").symlink_to("/dev/stdout")
+    result = cli.run("kv", "render", "t.j2", file, "--check", "grep -q new {file}")
+    assert (result.exit, result.out, result.stderr) == (0, "new", "")
+
+
+def test_several_files_share_one_revision_and_one_reload_and_are_kept_together(cli):
+    (cli.folder / "u.j2").write_text("{{ key('b') }}")
+    cli.system.answers[Verb.KV_GET] = [listing(7, a="1"), listing(7, b="2")] * 2
+    reload = ("--", "sh", "-c", "cat out second >> log")
+    assert cli.render("u.j2", "second", "--check", "true", "--check", "false {file}", *reload).exit == 5
+    assert (sorted(path.name for path in cli.folder.iterdir()), cli.file.read_text()) == (
+        ["out", "t.j2", "u.j2"],
+        "old",
+    )
+    assert cli.render("u.j2", "second", "--check", "grep 1 {file}", "--check", "grep 2 {file}", *reload).exit == 0
+    assert (cli.folder / "log").read_text() == "12"
+    assert [request.revision for _, request in cli.system.requests] == [0, 7, 0, 7]
+
+
+def test_a_failed_check_counts_even_if_the_caller_ignores_sigchld(cli):
+    previous = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    try:
+        assert cli.render("--check", "false {file}").exit == 5
+    finally:
+        signal.signal(signal.SIGCHLD, previous)
+
+
+def test_a_signal_that_the_caller_ignores_stays_ignored(cli):
+    previous = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        assert cli.render("--", "sh", "-c", "kill -HUP $PPID $$").exit == 0
+    finally:
+        signal.signal(signal.SIGHUP, previous)
+
+
+def test_a_stop_also_ends_the_orphans_of_a_running_check(cli):
+    script = "(setsid sleep 60 & echo $! > orphan); kill $PPID; exec sleep 60"
+    with contextlib.suppress(SystemExit):
+        cli.render("--check", f"sh -c '{script}' {{file}}")
+    assert not pathlib.Path("/proc", (cli.folder / "orphan").read_text().strip()).exists()
 
 
 def test_all_keys_are_read_at_the_revision_of_the_first_read(cli):
@@ -199,7 +414,18 @@ def test_the_next_run_repeats_a_failed_reload(cli):
 
 
 @pytest.mark.parametrize(
-    "paths", [("t.j2", "t.j2"), ("none", "out"), ("t.j2", "none/out"), ("t.j2", "../etc"), ("t.j2", "-")]
+    "paths",
+    [
+        ("t.j2", "t.j2"),
+        ("none", "out"),
+        ("t.j2", "none/out"),
+        ("t.j2", "../etc"),
+        ("t.j2", "/dev/stderr"),
+        ("t.j2", "out", "t.j2"),
+        ("t.j2", "out", "t.j2", "../etc/out"),
+        ("t.j2", "out", "--key-prefix", "/app"),
+        ("t.j2", "out", "--key-prefix", ""),
+    ],
 )
 def test_an_unusable_path_is_a_usage_error(cli, paths):
     assert cli.run("kv", "render", *paths).exit == 64

@@ -43,13 +43,17 @@ def enclose(selections: Collection[Selection]) -> Selection:
     return Selection(os.path.commonprefix(names), prefix=True)  # noqa: RUF071 a prefix may end anywhere
 
 
+def top_folder(selection: Selection) -> str:
+    return selection.name.removeprefix(USER_KEYS).lstrip("/").partition("/")[0]
+
+
 def plan_watches(selections: Iterable[Selection], denied: Collection[Selection]) -> set[Selection]:
     """Return few watches that cover the selections: one for each top-level folder. If the token may not read a whole
     watch, which is then in `denied`, each of its selections is watched separately.
     """
     folders: dict[str, list[Selection]] = collections.defaultdict(list)
     for selection in selections:
-        folders[selection.name.removeprefix(USER_KEYS).lstrip("/").partition("/")[0]].append(selection)
+        folders[top_folder(selection)].append(selection)
     return {
         watch
         for members in folders.values()

@@ -19,11 +19,13 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv, services
-from coordinator.cli import session
+from coordinator.cli import fleet, session
 from coordinator.cli.commands.keys import kv_published, kv_requests
 from coordinator.cli.commands.keys.render import snapshot
 from coordinator.client import api_client, key_requests, local_socket, service_requests
 from coordinator.client.portable import runtimes
+from coordinator.config import selection as selectors
+from coordinator.support import service_messages, wording
 
 if TYPE_CHECKING:
     from tiercast import transport
@@ -75,10 +77,10 @@ class _Message(msgspec.Struct, frozen=True):
 
 
 class Source(abc.ABC):
-    """A `template.Reader` that remembers what the last rendering has read, and reports when any of that changes."""
+    """A `functions.Reader` that remembers what the last rendering has read, and reports when any of that changes."""
 
-    def __init__(self, console: session.Session) -> None:
-        self._console = console
+    def __init__(self, console: session.Session, socket: str | None = None) -> None:
+        self._console, self._socket = console, socket
         self._snapshot = snapshot.Snapshot()
         self._services: dict[str, services.ServiceList] = {}
         self._selections: set[snapshot.Selection] = set()
@@ -102,6 +104,21 @@ class Source(abc.ABC):
             self._services[site] = self._fetch_services(site)
         self._sites.add(site)
         return self._services[site]
+
+    def read_place(self) -> tuple[str, str]:
+        hint = "`server` and `site` exist only on a server; elsewhere, pass the name with env()"
+        try:
+            place = local_socket.read_names(self._socket or local_socket.path(self._console.environment, None))
+        except errors.TiercastError as error:
+            raise type(error)(f"the server's name cannot be read: {error.message}", hint=hint) from error
+        if not place.site:
+            raise errors.UsageError("this server does not belong to a site yet", hint="add it to the document")
+        return place.server, place.site
+
+    @property
+    def outage(self) -> str:
+        """Why changes cannot be received, or an empty string."""
+        return next((reason for target, reason in self._outages.items() if target in self._watches), "")
 
     def update_watches(self) -> None:
         """Watch what the last rendering has read, even if it has failed, and forget everything else."""
@@ -150,9 +167,15 @@ class Source(abc.ABC):
 
     def _accept_error(self, target: Target, error: errors.TiercastError) -> bool:
         if error.message not in self._outages.values():
-            self._console.message(f"{error.message}; keeping the file and retrying")
+            self._console.message(f"{wording.escape_line_breaks(error.message)}; keeping the file and retrying")
         self._outages[target] = error.message
         return False
+
+    @abc.abstractmethod
+    def look_up_service(self, name: str) -> service_messages.NameLookup: ...
+
+    @abc.abstractmethod
+    def find_unknown_sites(self, sites: str) -> list[tuple[str, str]]: ...
 
     @abc.abstractmethod
     def _fetch_keys(self, selection: snapshot.Selection) -> snapshot.Values:
@@ -197,6 +220,13 @@ class Coordinator(Source):
             raise SnapshotExpiredError from error
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
         return snapshot.values_of(item for page in pages for item in page.items)
+
+    def look_up_service(self, name: str) -> service_messages.NameLookup:
+        return service_requests.look_up_name(self._client, name)
+
+    def find_unknown_sites(self, sites: str) -> list[tuple[str, str]]:
+        unknown = fleet.unknown_name_errors(self._client, selectors.Selector(site=sites))
+        return [(error.message, error.hint) for error in unknown]
 
     def _discard_snapshot(self) -> None:
         self._snapshot = snapshot.Snapshot()
@@ -248,9 +278,10 @@ class Local(Source):
     so a key that is not is never mistaken for a missing one.
     """
 
+    _socket: str
+
     def __init__(self, console: session.Session, socket: str) -> None:
-        super().__init__(console)
-        self._socket = socket
+        super().__init__(console, socket)
         self._whole_copy: snapshot.Values | None = None
         self._is_stale = False
 
@@ -285,6 +316,16 @@ class Local(Source):
                 f"this server does not belong to the site {site}", hint="omit `site`, or omit --local"
             )
         return instances
+
+    def look_up_service(self, name: str) -> service_messages.NameLookup:
+        try:
+            return local_socket.read_names(self._socket, name).lookup
+        except errors.UsageError:  # an agent before 0.8.0 cannot confirm the name, so the template gets its warning
+            return service_messages.NameLookup()
+
+    def find_unknown_sites(self, sites: str) -> list[tuple[str, str]]:
+        own = self.read_place()[1]
+        return [] if sites == own else [(f"this server does not belong to {sites}", "omit `site`, or omit --local")]
 
     def _plan_watches(self) -> set[snapshot.Selection]:
         """Return one watch, which is only ever widened, because a stopped watch may never get another update."""
