@@ -244,7 +244,8 @@ def is_turn(lock: str, queued: list[kv.Item], limit: int) -> bool:
     ahead = [contender_limit(lock, item) for item in sorted(queued, key=lambda item: item.create_revision)]
     if (current := next(filter(None, ahead), limit)) != limit:
         raise errors.ConflictError(
-            f"{lock} is held as {_describe_limit(current)}, but was requested as {_describe_limit(limit)}",
+            f"{wording.escape_line_breaks(lock)} is held as {_describe_limit(current)}, but was requested as "
+            f"{_describe_limit(limit)}",
             hint="use the same limit in all programs; to change the limit, stop the holders or choose a new name",
         )
     return len(ahead) < limit and all(other == limit for other in ahead)
