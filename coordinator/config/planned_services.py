@@ -3,8 +3,8 @@
 from collections.abc import Collection, Container
 
 from coordinator import names
-from coordinator.config import expansion, findings, model, references, topology
-from coordinator.support import service_messages
+from coordinator.config import expansion, findings, model, references, standby, topology
+from coordinator.support import service_messages, service_tracker
 
 
 def look_up_name(name: str, templates: Collection[str], roles: Container[str]) -> service_messages.NameLookup:
@@ -36,3 +36,13 @@ def list_for_server(expanded: expansion.Expanded, server: names.ServerName) -> t
         for placed in expanded.by_server.get(server, ())
         if placed.type == references.PROCESS
     )
+
+
+def plan_for_server(
+    expanded: expansion.Expanded, server: names.ServerName, site: names.SiteName
+) -> service_tracker.Plan:
+    """Return a server's programs with their standby groups."""
+    groups: dict[str, str] = {
+        placed.name: standby.name_of(placed) for placed in expanded.by_server.get(server, ()) if placed.lease
+    }
+    return service_tracker.Plan(site, list_for_server(expanded, server), groups)

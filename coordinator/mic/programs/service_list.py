@@ -2,47 +2,78 @@
 with problems, and does not tell a standby or a finished program from one that serves.
 """
 
-import msgspec
+import math
+from collections.abc import Sequence
 
+import anyio
+
+from coordinator import names
 from coordinator.apitypes import services
 from coordinator.config import planned_services, selection, topology
 from coordinator.mic.config import kept_source, undone
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
-from coordinator.support import service_messages
+from coordinator.support import service_messages, service_tracker
 
 PAGE = 500
-RESPONSE_S = 3.0  # the services of a server that takes longer are unknown
+RESPONSE_S = 3.0  # a server that takes longer must not delay the changes of the others
+RETRY_S = 0.5
 
 
 async def list_services(
     ctx: context.RequestContext, caller: context.Caller, request: services.ListServices
 ) -> services.ServicesView:
-    """Return the services of one page of servers. If a server is offline or too old to respond, the active revision
-    supplies its services, in the state `unknown`.
+    """Return the services of one page of servers, as soon as they are known. If a server is offline or too old to
+    respond, the active revision supplies its services, in the state `unknown`.
     """
-    expanded = ctx.state.expanded
+    expanded, tracker = ctx.state.expanded, ctx.root.component(service_tracker.ServiceTracker)
     selector = selection.Selector(site=request.site)
     selected = selection.select(expanded, selector, visibility.sites(ctx, caller.person)).servers
     remaining = sorted(server for server in selected if server > request.after)
     page = remaining[: min(max(request.limit, 1), PAGE)]
-    ids = {server.name: server_id for server_id, server in ctx.master.convergence.targets.items()}
-    targets = {
-        server: (ids[server], None)
-        for server in page
-        if server in ids and (ack := ctx.servers.ack(ids[server])) and ack.speaks >= operations.SERVICES.since
-    }
-    reports = await ctx.servers.call_each(operations.SERVICES, targets, RESPONSE_S)
-    sites, listed = topology.site_by_server(expanded.document), list[services.Service]()
-    for server in page:
-        report = reports.get(server)
-        if report is None or isinstance(report, server_requests.Failure):
-            listed += planned_services.list_for_server(expanded, server)
-        else:  # a server can speak only for itself
-            listed += (msgspec.structs.replace(one, server=server, site=sites[server]) for one in report.services)
-    matching = service_messages.build_list(listed).like(request.like)
+    sites = topology.site_by_server(expanded.document)
+    tracker.retain(sites)
+    for server in sites.keys() & page:
+        plan = planned_services.plan_for_server(expanded, server, sites[server])
+        tracker.set_plan(server, plan, ctx.clock.monotonic())
+    while True:
+        await _collect_reports(ctx, tracker, page)
+        now = ctx.clock.monotonic()
+        if not any(tracker.is_pending(server, request.like, now) for server in page):
+            break
+        await anyio.sleep(RETRY_S)
+    listed = service_messages.build_list(service for server in page for service in tracker.services(server, now))
+    matching = listed.like(request.like)
     lookup = await _look_up_name(ctx, request.like) if request.like and not request.after else None
     return services.ServicesView(matching.services, page[-1] if len(page) < len(remaining) else "", lookup)
+
+
+async def _collect_reports(
+    ctx: context.RequestContext, tracker: service_tracker.ServiceTracker, servers: Sequence[names.ServerName]
+) -> None:
+    ids = {server.name: server_id for server_id, server in ctx.master.convergence.targets.items()}
+    targets: dict[names.ServerName, tuple[names.ServerId, None]] = {}
+    for server in servers:
+        server_id = ids.get(server)
+        ack = None if server_id is None else ctx.servers.ack(server_id)
+        tracker.on_request(server, ctx.clock.monotonic(), _offline_since(ctx, server_id))
+        if server_id is not None and ack is not None and ack.speaks >= operations.SERVICES.since:
+            targets[server] = server_id, None
+        elif server_id is None or ack is not None or ctx.settled:  # the server is too old, or has never connected
+            tracker.give_up(server)
+    for server, report in (await ctx.servers.call_each(operations.SERVICES, targets, RESPONSE_S)).items():
+        if not isinstance(report, server_requests.Failure):
+            tracker.on_report(server, report.services, ctx.clock.monotonic())
+        elif not report.is_temporary:
+            tracker.give_up(server)
+
+
+def _offline_since(ctx: context.RequestContext, server: names.ServerId | None) -> float:
+    """Return since when this coordinator has had no connection to a server, or infinity if it has one."""
+    facts = None if server is None else ctx.master.convergence.facts.get(server)
+    if server is None or facts is None or ctx.master.route_to(server) is not None:
+        return math.inf
+    return max(facts.since, ctx.began_at)
 
 
 async def _look_up_name(ctx: context.RequestContext, name: str) -> service_messages.NameLookup:

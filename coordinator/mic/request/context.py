@@ -179,6 +179,8 @@ class RequestContext:
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self._driver: Callable[[Iterable[object]], None] = _no_driver
         self.servers = server_requests.ServerRequests(self.master, deps.clock, self.dispatch_outputs, self._authority)
+        self.began_at = deps.clock.monotonic()
+        """Since when the servers have been able to connect to this coordinator."""
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.

@@ -40,6 +40,7 @@ class TrackContext(context.RequestContext):
         self.master, self.servers, self.bodies = root.master, root.servers, root.bodies
         self.notifier, self.password_workers = root.notifier, root.password_workers
         self.mark, self.fallback, self.kv = root.mark, root.fallback, root.kv
+        self.began_at = root.began_at
 
     # --- what depends on the track ------------------------------------------------------------------------------------
 

@@ -24,8 +24,9 @@ def with_current_states(
 
 
 def is_reconnecting(worker: node.Node) -> bool:
-    """Return whether a worker process has outlived the previous agent, and has not reported to this one yet."""
-    return worker.adopted and worker.ack is None and worker.process.state is machine.State.RUNNING
+    """Return whether a worker process still runs, but has lost its connection or has outlived the previous agent."""
+    is_disconnected = worker.adopted or worker.has_lost_connection
+    return is_disconnected and worker.ack is None and worker.process.state is machine.State.RUNNING
 
 
 def _apply_ack(service: service_messages.Service, worker: node.Node | None) -> service_messages.Service:
@@ -33,7 +34,7 @@ def _apply_ack(service: service_messages.Service, worker: node.Node | None) -> s
         return msgspec.structs.replace(service, state=service_messages.UNKNOWN)
     acks = () if worker is None or worker.ack is None else worker.ack.roles
     ack = next((one for one in acks if one.role == service.role), None)
-    if ack is None:
+    if ack is None or worker is None or worker.process.state is machine.State.STOPPING:
         return msgspec.structs.replace(service, state=service_messages.DOWN)
     if (program := ack.program) is None:
         return msgspec.structs.replace(service, state=_state_from_code(ack))

@@ -35,6 +35,8 @@ class Node:
         self.replacement = replacement.Replacement()
         self.link: names.LinkId | None = None
         """The newest connection of the running process. Messages on older connections are ignored."""
+        self.has_lost_connection = False
+        """Whether the running process has been connected, and no longer is."""
         self.given_up = ""
         """The reason why the worker process must start with its last good parameters. Empty for a normal start."""
         self.renewed = False
@@ -159,11 +161,13 @@ class Node:
         sent.
         """
         self.link, self.silent, self._unheard_since = link, "", None
+        self.has_lost_connection = False
         self.update_ack(ack)
 
     def on_disconnected(self) -> None:
         """Record that the worker process's connection has closed."""
         self.dormancy.on_disconnected(self._ack)
+        self.has_lost_connection = self.has_lost_connection or self.link is not None
         self.link, self.ack = None, None
 
     def update_ack(self, ack: messages.AckState | None) -> None:
@@ -230,7 +234,7 @@ class Node:
                 case machine.ReportUp():
                     self.exit_problem = ""
                 case machine.ReportDown(wanted, detail):
-                    self.adopted = False
+                    self.adopted = self.has_lost_connection = False
                     self.replacement.reset()
                     self.ack, self.link = None, None
                     self.on_hello(messages.PROTOCOL, ())

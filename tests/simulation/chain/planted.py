@@ -25,7 +25,7 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
 from coordinator.runtime import server_state
 from coordinator.runtime.store import recovery
-from coordinator.support import group_states
+from coordinator.support import group_states, service_tracker
 from nodeagent.basedrole import fallback, follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
@@ -392,3 +392,13 @@ def pinned_site_is_listed_under_the_newest_release():
         return with_artifacts(sites, [msgspec.structs.replace(use, runs=newest) for use in uses])
 
     replace(running_versions, "with_artifacts", with_newest)
+
+
+@bug("""
+    chain seed=1
+    branch name=b1 servers=2 shops=2
+    wait seconds=61
+    restart_while_listing server=b1b target=coordinator seconds=0
+""")
+def list_of_services_does_not_wait_until_it_is_known():
+    replace(service_tracker.ServiceTracker, "is_pending", returning(False))

@@ -1,5 +1,6 @@
 """The coordinator's list of services."""
 
+import anyio
 import msgspec
 import pytest
 
@@ -7,6 +8,7 @@ from coordinator.apitypes import base, people, services
 from coordinator.config import model
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
+from coordinator.support import service_tracker
 from tests.support import builders, people_world
 
 pytestmark = pytest.mark.anyio
@@ -31,6 +33,8 @@ class System:
         ack = self.mic.ctx.master.convergence.facts[n1].ack
         epoch = msgspec.structs.replace(ack.epoch, boot=ack.epoch.boot + 1)
         tree.say(n1, msgspec.structs.replace(ack, speaks=speaks, epoch=epoch))
+        self.mic.ctx.end_grace_period()
+        self.tree = tree
         return self
 
     async def list(self, request=None, **how):
@@ -47,6 +51,28 @@ async def test_a_connected_server_reports_only_for_itself_and_an_offline_one_is_
     assert await system.list() == ([CENTRAL, NORTH], "")
     assert await system.list(services.ListServices(site="central")) == ([CENTRAL], "")
     assert await system.list(services.ListServices(like="shop")) == ([NORTH], "")
+
+
+async def test_a_server_that_stops_responding_keeps_its_state_for_a_limited_time():
+    system, north = await System().begin(), services.ListServices(site="north")
+    assert await system.list(north) == ([NORTH], "")
+    system.tree.answers = {operations.SERVICES.name: ("unreachable", b"")}
+    assert await system.list(north) == ([NORTH], "")
+    system.world.clock.now += service_tracker.KEEP_S
+    assert {row[3] for row in (await system.list(north))[0]} == {"unknown"}
+
+
+async def test_a_list_waits_for_a_server_without_a_recent_state():
+    system = await System().begin()
+    report, system.tree.answers = system.tree.answers, {operations.SERVICES.name: ("unreachable", b"")}
+
+    async def reconnect():
+        await anyio.wait_all_tasks_blocked()
+        system.tree.answers = report
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(reconnect)
+        assert await system.list(services.ListServices(site="north")) == ([NORTH], "")
 
 
 async def test_an_older_server_is_unknown_although_its_ack_says_ready():

@@ -1,7 +1,6 @@
 """The states in the list of services, from a worker process's ack to another server's list."""
 
 import concurrent.futures
-import math
 import socket
 
 import msgspec
@@ -11,23 +10,23 @@ from coordinator import errors, role
 from coordinator.client import local_socket
 from coordinator.config import expansion, model, planned_services, topology
 from coordinator.propagation.protocol import messages
-from coordinator.support import service_messages
+from coordinator.support import service_messages, service_tracker
 from nodeagent.basedrole import events
-from nodeagent.servershell.services import own_services, site_services
+from nodeagent.servershell.services import own_services, site_peers
+from nodeagent.supervision import machine
 from tests.unit.nodeagent.basedrole import test_artifact_gate as artifact_gate
 from tests.unit.nodeagent.servershell import application_server
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
-READY_SHOP = msgspec.structs.replace(SHOP, state="ready")
-PEER = site_services.Peer("north", ("10.2.0.12",), (SHOP,))
 OLD, NEW = (msgspec.structs.replace(artifact_gate.OLD, params={"port": port}) for port in (8000, 8001))
 
 
-def listed_with(ack):
+def listed_with(ack, then=lambda _worker: None):
     """Return the state and the port of the shop after its worker process has sent this ack."""
     shell = application_server.Server(application_server.document(signs=None, declared=())).shell
     (worker,) = shell.nodes.values()
     worker.ack = ack and msgspec.structs.replace(worker.ack, roles=(ack,))
+    then(worker)
     (service,) = own_services.with_current_states(planned_services.list_for_server(shell.expanded, "n1"), [worker])
     return service.state, service.port
 
@@ -60,6 +59,16 @@ def test_a_program_is_down_as_soon_as_it_is_being_stopped():
 @pytest.mark.parametrize("health", sorted(set(role.Health) - {role.Health.HEALTHY}))
 def test_a_program_that_is_not_healthy_is_down(health):
     assert listed_with(started_worker(health, "").ack)[0] == "down"
+
+
+def test_a_program_is_not_down_because_its_worker_process_has_lost_its_connection():
+    ack = started_worker(role.Health.HEALTHY, "").ack
+    assert listed_with(ack, lambda worker: worker.on_disconnected())[0] == "unknown"
+
+
+def test_a_program_is_down_as_soon_as_its_worker_process_is_being_stopped():
+    ack, stop = started_worker(role.Health.HEALTHY, "").ack, machine.SetDesired(machine.DesiredState.STOPPED)
+    assert listed_with(ack, lambda worker: worker.process.handle(stop, 0.0))[0] == "down"
 
 
 def test_a_program_without_a_worker_process_is_down():
@@ -101,49 +110,19 @@ def test_a_disabled_program_is_down_and_other_role_types_are_not_listed():
 def test_peers_include_the_servers_and_addresses_of_a_revision_that_still_waits():
     running = expand({"n1": "10.2.0.11", "n2": "10.2.0.12"}, {"shop": {"like": "shop"}})
     waiting = expand({"n1": "10.2.0.11", "n2": "10.2.0.22", "n3": "auto"}, {})
-    assert site_services.find_peers((running, waiting), "n1") == {
-        "n2": site_services.Peer("north", ("10.2.0.12", "10.2.0.22"), (SHOP,)),
-        "n3": site_services.Peer("north", (), ()),
+    assert site_peers.find_peers((running, waiting), "n1") == {
+        "n2": site_peers.Peer(("10.2.0.12", "10.2.0.22"), service_tracker.Plan("north", (SHOP,))),
+        "n3": site_peers.Peer((), service_tracker.Plan("north", ())),
     }
 
 
-@pytest.fixture
-def site():
-    result = site_services.SiteServices()
-    result.set_peers({"n2": PEER}, 0.0)
-    return result
-
-
-def test_a_server_that_never_reports_is_unknown_and_is_awaited_only_once(site):
-    assert not site.is_settled
-    assert [site.on_failure("n2"), site.on_failure("n2"), site.is_settled] == [True, False, True]
-    assert list(site.services(1.0)) == [SHOP]
-
-
-def test_a_report_outlasts_its_connection_but_expires_within_six_seconds_of_the_last_message(site):
-    site.on_report("n2", (READY_SHOP,), 1.0)
-    assert not site.on_heartbeat("n2", 4.0)
-    site.on_failure("n2")
-    deadline = site.deadline(4.0)
-    assert deadline < 4.0 + 6
-    assert list(site.services(deadline - 0.1)) == [READY_SHOP]
-    assert (list(site.services(deadline)), site.deadline(deadline)) == ([SHOP], math.inf)
-
-
-def test_a_server_reports_the_roles_of_its_own_revision_but_cannot_speak_for_another_server(site):
-    renamed = msgspec.structs.replace(READY_SHOP, role="till", port=9001)
-    site.on_report("n2", (msgspec.structs.replace(renamed, server="n3", site="south"),), 1.0)
-    site.on_report("n3", (READY_SHOP,), 1.0)
-    assert list(site.services(2.0)) == [renamed]
-    assert list(site.services(9.0)) == [SHOP, msgspec.structs.replace(renamed, state="unknown")]
-    site.set_peers({"n2": msgspec.structs.replace(PEER, planned=())}, 9.0)
-    assert list(site.services(9.0)) == []
-
-
-def test_a_removed_server_leaves_the_list_at_once(site):
-    site.on_report("n2", (READY_SHOP,), 1.0)
-    site.set_peers({}, 2.0)
-    assert list(site.services(2.0)) == []
+def test_the_plan_names_the_standby_group_of_each_instance():
+    params = {"command": ["db"], "standby": ["db", "{active}"]}
+    roles = {name: {"type": "process", "group": "dbs", "params": params} for name in ("db1", "db2")}
+    plan = planned_services.plan_for_server(
+        expand({"n2": "10.2.0.12"}, roles | {"shop": {"like": "shop"}}), "n2", "north"
+    )
+    assert plan.groups == {"db1": "group:dbs", "db2": "group:dbs"}
 
 
 def test_a_client_says_that_an_older_agent_must_be_upgraded(tmp_path):
