@@ -27,7 +27,7 @@ class Registration:
         self._api, self._value, self._ttl_s = api, value, ttl_s
         self._lease: leases.Lease | None = None
         self._next_lease: leases.Lease | None = None
-        """The lease of an attempt in progress, which may already hold the key."""
+        """The lease of the latest attempt, which may hold the key even if the attempt has failed."""
         self._ended: threading.Event | None = None
 
     @property
@@ -57,7 +57,9 @@ class Registration:
 
     async def _register(self, api: transport.Transport, ended: threading.Event) -> None:
         """Move the key to a new lease. The previous lease may still exist, and simply expires without the key."""
-        lease = self._next_lease = await leases.Lease.grant(api, self._ttl_s)
+        lease = self._next_lease
+        if lease is None or not lease.alive:
+            lease = self._next_lease = await leases.Lease.grant(api, self._ttl_s)
         try:
             # `end` sets the event before it reads the leases, so one of the two sides revokes this lease.
             if ended.is_set():
@@ -66,7 +68,9 @@ class Registration:
             operations = (transactions.Put(self.key, self._value, lease.id), transactions.Get(self.key))
             answer = await api.submit(f"{key_requests.KV}/txn", transactions.request((), operations, ()))
         except BaseException:
-            await lease.end(api.runtime)
+            # The key may have moved although the response was lost, so a revocation would delete it.
+            if self._lease is None:
+                await lease.end(api.runtime)
             raise
         for response in answer.as_(kv.Done).responses:
             for item in response.items:

@@ -18,8 +18,9 @@ import pytest
 
 import tiercast
 from bench.demo import addresses, cluster
+from coordinator import errors
 from tests.support import conditions, loaded_commands, manual
-from tiercast import aio, leases
+from tiercast import aio, leases, transport
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.programs, pytest.mark.system]
 
@@ -231,6 +232,25 @@ def test_a_registration_returns_after_its_lease_has_ended(world, monkeypatch):
         succeed(world, "kv", "lease", "revoke", world.client.get("services/a").lease)
         assert conditions.until(lambda: world.client.get("services/a"), "the key returns").text == "here"
     assert world.client.get("services/a") is None
+
+
+def test_a_registration_survives_the_loss_of_the_response_to_its_renewed_write(world, monkeypatch):
+    submit, lost = transport.Transport.submit, []
+
+    async def lose_first_response(api, path, *arguments, **options):
+        answer = await submit(api, path, *arguments, **options)
+        if path.endswith("/txn") and not lost:
+            lost.append(path)
+            raise errors.UnknownOutcomeError("the coordinator has restarted")
+        return answer
+
+    with world.client.register("services/c", "here", ttl=600) as registration:
+        created = world.client.get("services/c").create_revision
+        monkeypatch.setattr(transport.Transport, "submit", lose_first_response)
+        registration._lease._ended.set()  # as after an outage that was longer than the time to live
+        conditions.until(lambda: registration.alive, "the key is registered again")
+        assert lost
+        assert world.client.get("services/c").create_revision == created
 
 
 def test_the_asyncio_client_registers_reads_history_and_lets_keys_expire(world):
