@@ -104,6 +104,8 @@ IN_DOCUMENTS: Final = (
     *parameters(7, "job", "stop.scope", "ready.address", "health.address"),
     *parameters(8, "process", "sandbox"),
     *parameters(8, "job", "sandbox"),
+    *parameters(9, "process", "stop.delay"),
+    *parameters(9, "job", "stop.delay"),
     *parameters(4, "job", "command", readers=_SERVED),
     *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
     *parameters(5, "job", "parameters", "follows", readers=_SERVED),

@@ -172,7 +172,7 @@ PARAMETERS: Mapping[str, Any] = {
     "parameters": {ANY_NAME: _allow_all("default environment")},
     "ready": _PROBE,
     "health": _PROBE,
-    "stop": _allow_all("signal timeout scope"),
+    "stop": _allow_all("signal timeout scope delay"),
     "restart_when": _allow_all("exec give_up"),
     "limits": _allow_all("open_files memory cpu"),
     "sandbox": {**_allow_all("private_tmp read_only_system"), "no_new_privileges": _check_no_new_privileges},

@@ -50,7 +50,11 @@ class DesiredRole(msgspec.Struct, frozen=True):
     @property
     def drain_timeout_s(self) -> float:
         """How long the role may drain, or 0 if it stops within the usual time."""
-        return long_stops.excessive_timeout_s(self.type, self.params)
+        return long_stops.drain_timeout_s(self.type, self.params)
+
+    @property
+    def has_stop_delay(self) -> bool:
+        return long_stops.delay_s(self.type, self.params) > 0
 
     @property
     def artifacts(self) -> tuple[artifact_references.Reference, ...]:

@@ -284,7 +284,9 @@ class RoleMachine:
             detail = f"{verdict.detail}; {self._describe_running()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
         if draining_s := self.drain_timeout_s:
-            detail = f"waiting up to {durations.format_duration(draining_s)} for the program to stop (stop.timeout)"
+            is_delayed = any(one is not None and one.has_stop_delay for one in (self.running, self._trying))
+            cause = "stop.delay and stop.timeout" if is_delayed else "stop.timeout"
+            detail = f"waiting up to {durations.format_duration(draining_s)} for the program to stop ({cause})"
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING, detail)
         if self._awaits and self.running != self.desired:
             pending = self._awaits, AWAITED[self._awaits]

@@ -47,6 +47,7 @@ HOOK_TIMEOUT_S = 4.0  # of `post_stop`, which must fit into limits.NODE_STOP_TIM
 DAEMONIZED = "; the program moves itself to the background, so configure it to run in the foreground"
 _LOG = logs.Log("process")
 RESTART_CHECK_TIMEOUT = "10s"  # a program that does not respond by then counts as busy
+PLANNED = frozenset({exits.STOP, exits.CHANGE, exits.REQUEST})
 STARTED = (machine.State.RUNNING, machine.State.BACKOFF, machine.State.DONE)
 
 
@@ -168,6 +169,8 @@ class ProcessRole:
     async def stop(self) -> None:
         """Stop the program, and return once all of its processes have exited."""
         context, began_s = self._program.context, anyio.current_time()
+        if context.stopping() in PLANNED:
+            await self._wait_for_stop_delay()
         if self._activity is not None:
             self._activity.stop_following_grants()
         if self._supervisor is not None:
@@ -185,6 +188,16 @@ class ProcessRole:
             await self._activity.on_stopped(anyio.current_time() - began_s)
         self._program.files.discard()
         await sandbox.remove_private_tmp(context)
+
+    async def _wait_for_stop_delay(self) -> None:
+        """Let a program that has left the list of services keep serving for `stop.delay`. The wait ends as soon as the
+        program exits or is stopped for another reason, such as the loss of its lease.
+        """
+        delay_s = durations.seconds(self._program.params.stop.delay)
+        is_standby = self._activity is not None and self._activity.current_mode != mode_tracker.ACTIVE
+        if delay_s and self._supervisor is not None and self._watch.machine.has_been_ready and not is_standby:
+            with anyio.move_on_after(delay_s):
+                await self._supervisor.wait_for_state(*set(machine.State) - {machine.State.RUNNING})
 
     async def postpones_restart(self) -> str:
         """Run the program's `restart_when` check. Return why a planned restart must wait, or an empty string."""
@@ -242,7 +255,7 @@ class ProcessRole:
         context = self._program.context
         control = activity.ProgramControl(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed,
-            lambda: self._watch.machine.report.health is role.Health.HEALTHY, self._probe_runner(),
+            lambda: self._watch.machine.report.health is role.Health.HEALTHY, self._probe_runner(), self._withdraw,
         )  # fmt: skip
         self._activity = activity.ModeController(control, present)
         return self._activity
@@ -261,6 +274,11 @@ class ProcessRole:
         assert self._supervisor is not None
         self._desired = machine.DesiredState.RUNNING
         self._supervisor.set_desired(self._desired)
+
+    def _withdraw(self) -> bool:
+        had_been_ready = self._watch.machine.has_been_ready
+        self._watch.handle(readiness.Stopping())
+        return had_been_ready
 
     async def _end_program(self, timeout_s: float) -> None:
         assert self._supervisor is not None

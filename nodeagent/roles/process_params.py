@@ -64,19 +64,25 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """By default and with `all`, child processes get the signal one second after the main process. With `main`, they
     get it only after the main process has exited.
     """
+    delay: Duration = "0s"
+    """How long the program keeps serving after it has left the list of services, before a planned stop."""
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
         signal_number(self.signal)
-        if durations.seconds(self.timeout) > limits.LONG_STOP_S:
-            raise ValueError(f"stop.timeout is too long: {self.timeout} (limit 1h)")
+        self._check_duration(limits.LONG_STOP_S, "1h")
 
     def check_timeout_for_failover(self, parameter: str) -> None:
-        """Raise `ValueError` if the timeout is too long for a program that must stop before another takes over."""
-        if durations.seconds(self.timeout) > limits.SHORT_STOP_S:
+        """Raise `ValueError` if the stop is too long for a program that must stop before another takes over."""
+        limit = f"{limits.SHORT_STOP_S:g}s with {parameter}, because a failover waits for the program to stop"
+        self._check_duration(limits.SHORT_STOP_S, limit)
+
+    def _check_duration(self, limit_s: float, limit: str) -> None:
+        if durations.seconds(self.timeout) > limit_s:
+            raise ValueError(f"stop.timeout is too long: {self.timeout} (limit {limit})")
+        if durations.seconds(self.delay) + durations.seconds(self.timeout) > limit_s:
             raise ValueError(
-                f"stop.timeout is too long: {self.timeout} (limit {limits.SHORT_STOP_S:g}s with {parameter}, "
-                "because a failover waits for the program to stop)"
+                f"stop.delay plus stop.timeout is too long: {self.delay} plus {self.timeout} (limit {limit})"
             )
 
 
@@ -429,6 +435,8 @@ def can_reload(old: role.Params, new: role.Params) -> bool:
     visible = set(changed_names(old, new)).difference(QUIET)
     if new.sandbox is not None and new.sandbox.needs_mounts and old.data_directory != new.data_directory:
         return False  # the mounts of a running program do not change
+    if msgspec.structs.replace(old.stop, delay="0s") == msgspec.structs.replace(new.stop, delay="0s"):
+        visible.discard("stop")
     if new.reload is not None:
         visible.discard("files")
         if secret_params.differ_in_files_only(old.secrets, new.secrets, new.environment):

@@ -84,6 +84,8 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
                 raise ValueError(
                     f"the parameter {name} does not apply to a job; remove it, or use the role type process"
                 )
+        if units.parse_duration_s(self.stop.delay):
+            raise ValueError("the parameter stop.delay does not apply to a job, which is not in the list of services")
         super().__post_init__()
         if self.follows is not None:
             self.stop.check_timeout_for_failover("follows")

@@ -64,6 +64,8 @@ class ProgramControl(msgspec.Struct, frozen=True):
     is_ready: Callable[[], bool] = lambda: True
     run_synced: captured.Runner | None = None
     """Runs the `synced` command in place of `captured.run`."""
+    withdraw: Callable[[], bool] = lambda: False
+    """Takes the program out of the list of services, and returns whether clients may be using it."""
 
 
 class ModeController:
@@ -488,7 +490,20 @@ class ModeController:
             await anyio.sleep(SYNCED_EVERY_S)
         await self._stop()
 
+    async def _delay_handover(self) -> None:
+        """Keep the active program serving for `stop.delay` after it has left the list of services, unless its lease
+        runs out.
+        """
+        stop = self._control.now().params.stop
+        delay_s, timeout_s = units.parse_duration_s(stop.delay), units.parse_duration_s(stop.timeout)
+        ends_s = active_state.now_s() + delay_s
+        if delay_s and self._control.withdraw():
+            while self._group and self._tracker.may_delay_stop(active_state.now_s(), ends_s, timeout_s):  # noqa: ASYNC110 the grant is a file
+                await anyio.sleep(POLL_INTERVAL_S)
+
     async def _stop(self) -> None:
+        if self.current_mode == ACTIVE and self._tracker.in_handover:
+            await self._delay_handover()
         params, began_s = self._control.now().params, active_state.now_s()
         timeout_s, is_handover = (
             units.parse_duration_s(params.stop.timeout),

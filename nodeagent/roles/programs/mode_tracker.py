@@ -109,6 +109,10 @@ class ModeTracker:
             stop_s = min(stop_s, self.grant.lease_s - RENEWAL_S)
         return self.lease_s - stop_s - MARGIN_S
 
+    def may_delay_stop(self, now_s: float, until_s: float, stop_s: float) -> bool:
+        """Return whether an active program that hands over may still wait for `until_s` before it begins to stop."""
+        return self.in_handover and now_s < min(until_s, self.latest_stop_start_s(stop_s))
+
     def record_crash(self) -> bool:
         """Record that the active instance has crashed. Return whether the program must stay stopped so that a
         standby can take over.

@@ -170,6 +170,11 @@ class Machine:
         return self._report
 
     @property
+    def has_been_ready(self) -> bool:
+        """Whether the current process has become ready, so that clients may be using it."""
+        return self.phase is Phase.READY or self._ready_before_reload is not None
+
+    @property
     def deadline(self) -> float | None:
         """The time at which the next `Tick` is due."""
         params = self.params

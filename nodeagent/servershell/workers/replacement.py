@@ -86,7 +86,7 @@ class Replacement:
         """
         if self.state is not State.DUE or self._running is None or planned is None:
             return False
-        is_long = any(long_stops.excessive_timeout_s(role.type, role.params) for role in self._running.roles)
+        is_long = any(long_stops.drain_timeout_s(role.type, role.params) for role in self._running.roles)
         return has_only_programs(planned) and not is_long
 
 

@@ -49,6 +49,8 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"ready": {"exec": []}}, "the exec command of a probe must not be empty"),
         ({"ready": {"after": "soon"}}, "`$.ready.after`"),
         ({"stop": {"signal": "TERM"}}, "unknown signal"),
+        ({"stop": {"delay": "1h"}}, "stop.delay plus stop.timeout is too long: 1h plus 10s (limit 1h)"),
+        ({"stop": {"delay": "31s"}, "standby": ["db"]}, "too long: 31s plus 10s (limit 40s with standby"),
         ({"stop": {"timeout": "61m"}}, "stop.timeout is too long: 61m (limit 1h)"),
         ({"stop": {"timeout": "41s"}, "standby": ["run"]}, "41s (limit 40s with standby"),
         ({"ready": {"tcp": 80, "address": "localhost"}}, "must be an IP address"),
