@@ -66,7 +66,7 @@ def is_complete(services):
 
 
 def read_complete(read):
-    """Return a list for which every server has responded. A list waits only 3 s for a server."""
+    """Return a list for which every server has responded."""
     return conditions.until(lambda: is_complete(listed := read()) and [listed], "every server responds")[0]
 
 
@@ -141,10 +141,10 @@ async def test_an_offline_branch_notices_a_dead_server_and_elects_another_leader
             pass
         assert states(listed) == {"scheduler-a": "ready", "scheduler-b": "standby"}
         world.cut_power(["b001-a"])
-        assert states(await anext(lists)) == {"scheduler-a": "unknown", "scheduler-b": "standby"}
-        while not (listed := await anext(lists)).ready:
+        # On loopback, a dead server refuses connections like a restarting agent, so its last state is kept for a time.
+        while states(listed := await anext(lists))["scheduler-b"] != "ready":
             pass
     assert states(listed) == {"scheduler-a": "unknown", "scheduler-b": "ready"}
-    assert set(states(tiercast.Local().services("shop")).values()) == {"unknown"}
+    conditions.until(lambda: set(states(tiercast.Local().services("shop")).values()) == {"unknown"}, "no shop is ready")
     log = world.directory("b001-b") / "logs" / "b001-scheduler-b.log"
     two_site_cluster.until(lambda: "leader with fencing number 2" in log.read_text(), log.read_text)
