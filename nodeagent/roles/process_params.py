@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from coordinator import features, limits, role
-from coordinator.config import artifact_references, long_stops
+from coordinator.config import artifact_references, long_stops, render_check
 from coordinator.support import units
 from nodeagent.roles import command_warnings, durations, placeholders, probe_params, secret_params
 
@@ -507,6 +507,9 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
         (path, placeholder, placeholders.suggest(placeholder), "")
         for path, text in _arguments(params)
         for placeholder in placeholders.find_unknown((text,))
+        if not (
+            path[0] == "command" and f"{{{placeholder}}}" == render_check.FILE and render_check.is_in(params.command)
+        )
     ]
     candidates += [
         (

@@ -5,7 +5,6 @@ A placeholder is `{word}` or `{kind:argument}`, and an argument may contain plac
 """
 
 import enum
-import itertools
 import re
 from collections.abc import Iterator, Mapping
 
@@ -15,8 +14,6 @@ from coordinator.config import secret_references
 
 OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active")
 """The placeholders that a server fills in when it starts a program."""
-CHECKED_FILE = "{file}"
-"""What `kv render` replaces in its check. In such a command, the compiler leaves it unchanged."""
 OF_THE_PLACE = ("site", "server", "role")
 """The placeholders for a role's site, server and name. The compiler fills them in, except in texts whose
 placeholders the server fills in.
@@ -97,14 +94,6 @@ def matches(text: str, filler: FillingComponent) -> Iterator[re.Match[str]]:
         if filler is FillingComponent.SERVER and match["argument"] is None and match["kind"] in OF_THE_SERVER:
             continue
         yield match
-
-
-def has_render_check(command: object) -> bool:
-    """Return whether a command is `kv render`, and has `CHECKED_FILE` in its `--check` option and nowhere else."""
-    arguments = [str(argument) for argument in command] if isinstance(command, list | tuple) else []
-    pairs = list(itertools.pairwise(arguments))
-    uses = [before == "--check" or one.startswith("--check=") for before, one in pairs if CHECKED_FILE in one]
-    return ("kv", "render") in pairs and bool(uses) and all(uses)
 
 
 def known_names() -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits
-from coordinator.config import findings, references
+from coordinator.config import findings, references, render_check
 from coordinator.config.compiler import counted_roles, layout, parameters, placeholders, running, source
 
 Path = findings.Path
@@ -355,7 +355,7 @@ class PlaceholderFiller:
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
             return self._check_server_filled(slot)
-        if slot.word == placeholders.CHECKED_FILE and placeholders.has_render_check(self.params.get("command")):
+        if slot.word == render_check.FILE and render_check.is_in(self.params.get("command")):
             return slot.word
         return self._report_unknown_placeholder(slot, slot.kind)
 
