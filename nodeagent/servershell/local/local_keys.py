@@ -18,7 +18,7 @@ from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
 from coordinator.host import settings
 from coordinator.propagation.keys import hash_tree, snapshot
-from coordinator.support import key_names
+from coordinator.support import key_names, wording
 from nodeagent.servershell import core
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
@@ -230,7 +230,7 @@ def _uid(user: object) -> int | None:
 
 
 def _printable_key(key: bytes) -> str:
-    return key[:200].decode(errors="backslashreplace")
+    return wording.escape_line_breaks(key[:200].decode(errors="backslashreplace"))
 
 
 def to_item(entry: hash_tree.Entry) -> kv.Item:

@@ -15,10 +15,12 @@ from types import FrameType
 import click
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
 from coordinator.cli.commands.keys import user_command
 from coordinator.client import key_requests
+from coordinator.support import wording
 
 SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
 
@@ -38,8 +40,12 @@ class Command(click.Command):
         return super().parse_args(ctx, args[:at])
 
     def invoke(self, ctx: click.Context) -> object:
-        with as_service():
-            return super().invoke(ctx)
+        try:
+            with as_service():
+                return super().invoke(ctx)
+        except errors.TiercastError as error:  # it may quote the name of a key, and it ends up in a log
+            error.message, error.hint = map(wording.escape_line_breaks, (error.message, error.hint))
+            raise
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return [*super().collect_usage_pieces(ctx), self.usage]

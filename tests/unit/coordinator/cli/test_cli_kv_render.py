@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import re
 import signal
 import stat
 
@@ -12,9 +13,9 @@ from coordinator import errors
 from coordinator.apitypes import base, kv, services
 from coordinator.cli.commands.keys.render import renderer, snapshot, template
 from coordinator.client import local_socket
-from coordinator.config import planned_services
-from coordinator.config.compiler import placeholders, sandbox
-from tests.support import terminal
+from coordinator.config import planned_services, render_check
+from coordinator.config.compiler import sandbox
+from tests.support import manual, source_documents, terminal
 
 Verb = base.Verb
 
@@ -161,7 +162,6 @@ def test_stored_text_that_is_no_number_is_an_error(expression, value):
         ("' 12\\n' | int + '1.9' | int + 'ff' | int(base=16)", "268", 0),
         ("keys('a/*') | length", "0", 1),
         ("dirs('*') | length", "0", 1),
-        ("keys('/a') | length", "0", 1),
     ],
 )
 def test_a_mistake_causes_a_warning_and_a_default_does_not(expression, expected, warnings):
@@ -264,6 +264,8 @@ def test_a_key_that_is_not_published_is_not_taken_for_missing_after_its_prefix_w
 def test_the_name_of_a_key_cannot_start_a_line(cli):
     cli.system.answers[Verb.KV_GET] = [listing(7, a="x*\nupdated out"), listing(7)]
     (cli.folder / "t.j2").write_text("{{ key(key('a')) }}")
+    assert "\nupdated" not in cli.render().stderr
+    cli.system.answers[Verb.KV_GET] = errors.UsageError("x\nupdated out is not published")
     assert "\nupdated" not in cli.render().stderr
     assert "\n" not in render("{{ key(key('a'), '') }}", a=b"*\n").warnings[0]
 
@@ -459,4 +461,11 @@ def test_an_initial_local_watch_starts_with_the_current_keys(cli, monkeypatch):
     ],
 )
 def test_a_role_may_use_the_new_file_only_in_the_check(arguments, expected):
-    assert placeholders.has_render_check(["tiercast", "kv", "render", *arguments]) is expected
+    assert render_check.is_in(["tiercast", "kv", "render", *arguments]) is expected
+
+
+def test_the_role_in_the_manual_validates_without_a_warning():
+    page = (manual.DOCS / "reference" / "render.md").read_text(encoding="utf-8")
+    role = source_documents.parse(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
+    result = source_documents.check(role, "structure: {hq: {hq1: [mic1, dc1, ws1, ic1, upstreams]}}")
+    assert result.findings == ()

@@ -125,11 +125,6 @@ class Functions:
                 f"reads {selection.name}, which is no pattern and matches no key",
                 "give keys() or dirs() only the part before the wildcard",
             )
-        elif not values and not selection.name.startswith(snapshot.USER_KEYS):
-            template_warnings.record(
-                f"reads {selection.name}, which is outside {snapshot.USER_KEYS} and matches no key",
-                "omit the first slash",
-            )
         return values
 
     def _key(self, name: object, default: object = _REQUIRED) -> object:
