@@ -11,7 +11,7 @@ class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     enabled: bool
     """Whether the system behaves like an earlier release."""
     dry_run: bool = False
-    release: Literal["0.1", "0.2", "0.3", "0.5", "0.6"] = "0.1"
+    release: Literal["0.1", "0.2", "0.3", "0.5", "0.6", "0.6-commands"] = "0.1"
     """The mode to turn on."""
 
 

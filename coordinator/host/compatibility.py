@@ -29,6 +29,8 @@ MODE_0_2: Final = "0.2"
 MODE_0_3: Final = "0.3"
 MODE_0_5: Final = "0.5"
 MODE_0_6: Final = "0.6"
+COMMANDS_0_6: Final = "0.6-commands"
+"""Keeps the results of `rollout abort --app` and of a `send` with an ID. It is independent of all other modes."""
 OFF: Final = ""
 MODES: Final = (MODE, MODE_0_2, OFF)
 """The modes that change the behaviour of commands and servers. Each mode includes the following ones."""
@@ -59,7 +61,7 @@ def combined_recent_mode(*modes: str) -> str:
 
 def parse_mode(value: str) -> str:
     """Return the mode of this name, or `OFF` for an unknown name."""
-    return value if value in {MODE_0_3, *RECENT_MODES} else oldest(value)
+    return value if value in {MODE_0_3, COMMANDS_0_6, *RECENT_MODES} else oldest(value)
 
 
 def requested_mode(environment: Mapping[str, str]) -> str:
@@ -69,7 +71,8 @@ def requested_mode(environment: Mapping[str, str]) -> str:
     if value and not mode:
         raise errors.UsageError(
             f"{VARIABLE} has the unknown value {value[:32]!r}",
-            hint=f"set {VARIABLE} to {MODE}, {MODE_0_2}, {MODE_0_3}, {MODE_0_5} or {MODE_0_6}, or unset the variable",
+            hint=f"set {VARIABLE} to {MODE}, {MODE_0_2}, {MODE_0_3}, {MODE_0_5}, {MODE_0_6} or {COMMANDS_0_6}, or "
+            "unset the variable",
         )
     return mode
 

@@ -37,6 +37,7 @@ class UnknownKindError(errors.SignatureError):
 _NINE_FIELDS = b"\x99"  # how msgpack begins an array of that length
 _ELEVEN_FIELDS = b"\x9b"
 _FIFTEEN_FIELDS = b"\x9f"
+_SIXTEEN_FIELDS = b"\xdc\x00\x10"
 
 
 class SignedTarget(msgspec.Struct, frozen=True):
@@ -62,6 +63,17 @@ class SignedTarget(msgspec.Struct, frozen=True):
         """Return the compatibility mode 0.5 or 0.6, or an empty string. A target from release 0.5.0 gives mode 0.5."""
         is_from_0_5 = signing.decode_envelope(self.raw).payload[:1] == _FIFTEEN_FIELDS
         return "0.5" if is_from_0_5 else self.content.recent_mode
+
+    @property
+    def commands_0_6(self) -> bool:
+        """Return whether the system is in the compatibility mode 0.6-commands, which a target from 0.6.0 implies."""
+        return self.content.commands_0_6 or signing.decode_envelope(self.raw).payload.startswith(_SIXTEEN_FIELDS)
+
+    @property
+    def is_before_0_7(self) -> bool:
+        """Return whether a coordinator of a release up to 0.6.0 has signed the target."""
+        start = signing.decode_envelope(self.raw).payload[:3]
+        return start[:1] <= _FIFTEEN_FIELDS or start == _SIXTEEN_FIELDS
 
     @property
     def is_from_0_3(self) -> bool:

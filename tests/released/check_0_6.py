@@ -66,6 +66,13 @@ def compare_releases(check: fixture.Check) -> None:
     _expect_starts(check, "n1-signs", ["sale"])
 
 
+def keep_commands(check: fixture.Check) -> None:
+    """The system is in the mode that keeps two results of 0.6.0, and the branch tells its senders so."""
+    running = check.system
+    check.same(["0.6-commands"], running.ask("status")["compatibility_modes"], "compatibility modes")
+    system.until((running.directory("n1") / "mode-0.6-commands").exists, "the branch follows the mode")
+
+
 def revert_owed_release(check: fixture.Check) -> None:
     """The resumed release fails at the branch and is reverted everywhere, without a restart of the shop."""
     check.system.do("rollout", "resume", "--revision", check.manifest["owed_revision"], codes=(0, 6))
@@ -98,5 +105,5 @@ def parts(_name: str, more: fixture.Part) -> tuple[fixture.Part, ...]:
     """Return the steps for the fixture, in order."""
     offline = (check_0_5.unpacked, start_branch, repeat_entry)
     stored = (check_0_4.head_office, check_0_4.history, check_0_4.source, check_0_3.artifacts)
-    changes = (compare_releases, revert_owed_release, open_window)
+    changes = (compare_releases, keep_commands, revert_owed_release, open_window)
     return (*offline, *stored, *changes, more, restore_backup, check_0_1.end)

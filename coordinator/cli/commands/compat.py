@@ -14,7 +14,7 @@ ROLES_LISTED = 20
 
 
 @click.command(epilog=options.examples("tiercast compat off --dry-run", "tiercast compat off"))
-@click.argument("mode", type=click.Choice(("off", "on", "0.1", "0.2", "0.3", "0.5", "0.6")))
+@click.argument("mode", type=click.Choice(("off", "on", "0.1", "0.2", "0.3", "0.5", "0.6", "0.6-commands")))
 @options.yes
 @options.dry_run
 @options.system
@@ -25,7 +25,8 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     A system that was upgraded directly from release 0.1.0 or 0.2.0 runs in the compatibility mode 0.1 or 0.2 until
     you turn the mode off. In that mode, commands and programs behave as they did in that release. Mode 0.3 keeps
     the rules of release 0.3.0 for file templates. Mode 0.5 keeps those of release 0.5.0 for standbys, `auto_revert`
-    and numbers in file templates, and mode 0.6 only the rule for `auto_revert`. `on` selects mode
+    and numbers in file templates, and mode 0.6 only the rule for `auto_revert`. Mode 0.6-commands keeps
+    the results of release 0.6.0 for `rollout abort --app` and for a `send` with an ID. `on` selects mode
     0.1. Entering or leaving mode 0.1 restarts the roles whose behaviour depends on it. To list the roles that would
     restart, use --dry-run.
     """

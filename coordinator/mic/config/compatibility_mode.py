@@ -25,11 +25,14 @@ _OF_0_3 = (keys.ROLLOUT, keys.VOTES)
 """The keys that show that a coordinator of that release or a later one has used the store."""
 _ACK_FIELDS_OF_0_5 = 16
 """The number of fields with which a coordinator of release 0.5.0 stores an ack. Later releases store more."""
+_EVENT_FIELDS_OF_0_6 = 12
+"""The number of fields with which a coordinator of release 0.6.0 stores an event. Later releases store more."""
 
 
 class _Modes(NamedTuple):
     earlier: str
     recent: str
+    commands: str
 
 
 async def choose_mode(ctx: context.RequestContext) -> None:
@@ -40,7 +43,7 @@ async def choose_mode(ctx: context.RequestContext) -> None:
         return
     target, published = ctx.state.content.target.content, ctx.state.content.target.published_mode
     published_recent = ctx.state.content.target.recent_mode
-    reader = await prefetch.read(ctx.store, (keys.COMPATIBILITY, keys.RECENT_MODE))
+    reader = await prefetch.read(ctx.store, (keys.COMPATIBILITY, keys.RECENT_MODE, keys.COMMANDS_0_6))
     stored = await reader.get(keys.COMPATIBILITY)
     if stored is not None:
         mode = compatibility.parse_mode(stored.value.decode(errors="replace"))
@@ -63,10 +66,16 @@ async def choose_mode(ctx: context.RequestContext) -> None:
     else:
         recent = compatibility.combined_recent_mode(stored_recent.value.decode(errors="replace"))
     is_published = compatibility.oldest(mode) == published and recent == published_recent == target.recent_mode
-    if not is_published or (mode and stored is None) or (recent and stored_recent is None) or is_unmarked:
+    if (stored_commands := await reader.get(keys.COMMANDS_0_6)) is not None:
+        is_from_0_6 = stored_commands.value == b"on"
+    else:
+        is_from_0_6 = target.commands_0_6 or (stored_recent is None and await _comes_from_0_6(ctx))
+    is_published &= is_from_0_6 == ctx.state.content.target.commands_0_6 == target.commands_0_6
+    is_unstored = (mode and stored is None) or (recent and stored_recent is None)
+    if not is_published or is_unstored or is_unmarked:
         marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
-            await ctx.commit(_change(ctx, None, _Modes(mode, recent), marked))
+            await ctx.commit(_change(ctx, None, _Modes(mode, recent, _commands_mode(is_on=is_from_0_6)), marked))
 
 
 async def _initial_recent_mode(ctx: context.RequestContext, published: str) -> str:
@@ -82,6 +91,21 @@ async def _initial_recent_mode(ctx: context.RequestContext, published: str) -> s
     if published == compatibility.MODE_0_6 or any(entry.was_scheduled is not None for entry in entries):
         return compatibility.MODE_0_6
     return compatibility.OFF
+
+
+def _commands_mode(*, is_on: bool) -> str:
+    return compatibility.COMMANDS_0_6 if is_on else compatibility.OFF
+
+
+async def _comes_from_0_6(ctx: context.RequestContext) -> bool:
+    """Return whether release 0.6.0 has led the system, and no later release has stored a target or an event."""
+    target = ctx.state.content.target
+    if target is None or not target.is_before_0_7:
+        return False
+    if not target.commands_0_6 and await _max_stored_ack_fields(ctx.store) <= _ACK_FIELDS_OF_0_5:
+        return False
+    batches = (msgspec.msgpack.decode(item.value) for item in (await ctx.store.scan(keys.EVENTS)).items)
+    return all(len(event) <= _EVENT_FIELDS_OF_0_6 for batch in batches for event in batch)
 
 
 async def _max_stored_ack_fields(store: port.Store) -> int:
@@ -106,7 +130,13 @@ def active_modes(ctx: context.RequestContext) -> tuple[str, ...]:
     recent = compatibility.combined_recent_mode(
         "" if target is None else target.content.recent_mode, ctx.deps.server_mode()
     )
-    return tuple(filter(None, (with_system_mode_0_3(ctx, ctx.mode()), recent)))
+    commands_mode = _commands_mode(is_on=running_system.has_commands_0_6(ctx))
+    return tuple(filter(None, (with_system_mode_0_3(ctx, ctx.mode()), recent, commands_mode)))
+
+
+def main_mode(ctx: context.RequestContext) -> str:
+    """Return the earliest mode that is on. Mode 0.6-commands is left out, because release 0.6.0 reported no mode."""
+    return next((mode for mode in active_modes(ctx) if mode != compatibility.COMMANDS_0_6), compatibility.OFF)
 
 
 async def _has_keys_under(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
@@ -133,11 +163,14 @@ def _change(
         compatible_0_2=bool(compatibility.oldest(mode)),
         second_schema=second_schema,
         recent_mode=modes.recent,
+        commands_0_6=bool(modes.commands),
     )
     signed = signed_revision.sign_target(ctx.signer, target, current.content.record)
     puts = [commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, (mode or "off").encode())]
     if modes.recent or current.content.target.recent_mode or caller is not None:
         puts.append(commands.put(keys.RECENT_MODE, (modes.recent or "off").encode()))
+    if modes.commands or current.content.target.commands_0_6 or caller is not None:
+        puts.append(commands.put(keys.COMMANDS_0_6, b"on" if modes.commands else b"off"))
     return context.Change(
         tuple(puts),
         msgspec.structs.replace(current, content=current.content.with_object(signed)),
@@ -165,13 +198,11 @@ async def switch(
             current.content.target.content,
             request.release if request.enabled else compatibility.OFF,
         )
-        if mode and not compatibility.combined_recent_mode(mode):
-            modes = _Modes(mode, target.recent_mode)
-        else:
-            modes = _Modes(compatibility.OFF, mode)
         earlier = with_system_mode_0_3(ctx, current.content.target.published_mode or compatibility.OFF)
-        changed = modes != _Modes(earlier, target.recent_mode)
-        restarts = target.compatible != (mode == compatibility.MODE)
+        before = _Modes(earlier, target.recent_mode, _commands_mode(is_on=target.commands_0_6))
+        modes = _select(before, mode)
+        changed = modes != before
+        restarts = target.compatible != (modes.earlier == compatibility.MODE)
         if restarts and not target.compatible:
             await _check_schema(ctx)
         nodes = (node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server))
@@ -180,8 +211,19 @@ async def switch(
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
             await ctx.commit(_change(ctx, caller, modes, target.second_schema))
-            ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = mode == compatibility.MODE_0_3
+            ctx.component(running_system.TemplateCompatibility).is_mode_0_3 = modes.earlier == compatibility.MODE_0_3
     return apitypes.CompatibilitySet(request.enabled, changed, tuple(sorted({role.name for role in affected})), mode)
+
+
+def _select(before: _Modes, mode: str) -> _Modes:
+    """Return the modes after a user has selected one, or `OFF`."""
+    if not mode:
+        return _Modes(compatibility.OFF, compatibility.OFF, compatibility.OFF)
+    if mode == compatibility.COMMANDS_0_6:
+        return before._replace(commands=mode)
+    if mode in compatibility.RECENT_MODES:
+        return before._replace(earlier=compatibility.OFF, recent=mode)
+    return before._replace(earlier=mode)
 
 
 async def _check_schema(ctx: context.RequestContext) -> None:

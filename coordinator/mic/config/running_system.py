@@ -28,6 +28,17 @@ def recent_mode(ctx: context.RequestContext) -> str:
     return compatibility.combined_recent_mode(published, REQUESTED_MODE.get(), ctx.deps.server_mode())
 
 
+def has_commands_0_6(ctx: context.RequestContext) -> bool:
+    """Return whether the system or this server is in the compatibility mode 0.6-commands."""
+    target = ctx.state.content.target
+    return (target is not None and target.content.commands_0_6) or ctx.deps.server_mode() == compatibility.COMMANDS_0_6
+
+
+def follows_commands_0_6(ctx: context.RequestContext) -> bool:
+    """Like `has_commands_0_6`, but the current request may select the mode too."""
+    return has_commands_0_6(ctx) or REQUESTED_MODE.get() == compatibility.COMMANDS_0_6
+
+
 async def from_context(ctx: context.RequestContext) -> running.RunningSystem:
     """Return the active document. During a migration, return its destination, because the steps have
     temporary roles.

@@ -347,7 +347,7 @@ async def status(
         dependent_groups=failover_state.coordinator_dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        compatibility=next(iter(compatibility_mode.active_modes(ctx)), ""),
+        compatibility=compatibility_mode.main_mode(ctx),
         compatibility_modes=compatibility_mode.active_modes(ctx),
         old_workers=tuple((old_workers := _servers_with_old_workers(ctx, wanted, sites))[:NAMED]),
         old_workers_count=len(old_workers),

@@ -317,6 +317,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     earlier_revisions: tuple[EarlierRevision, ...] = ()
     """The revisions of the urgent fixes that servers owe, of the secrets that sites use, and of `returns`."""
     returns: tuple[Return, ...] = ()
+    commands_0_6: bool = False
+    """Whether the system is in the compatibility mode 0.6-commands. Read it with `SignedTarget.commands_0_6`."""
 
     @property
     def restart_policy(self) -> RestartPolicy | None:

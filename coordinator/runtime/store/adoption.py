@@ -195,6 +195,7 @@ def _sign_in_new_generation(
         compatible=best.content.target.published_mode in {None, "0.1"},
         compatible_0_2=best.content.target.published_mode != "",
         recent_mode=best.content.target.recent_mode,
+        commands_0_6=best.content.target.commands_0_6,
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
         window=_recovered_restart_policy(result, wall),
         recovered=result.recovered_serials,

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 
 from coordinator import names
+from coordinator.client.portable import agent
 from coordinator.config import topology
 from coordinator.host import compatibility, logs, settings
 from coordinator.propagation import mirror
@@ -19,6 +20,7 @@ class CompatibilityMode:
         self._layout = layout
         self._explicit = compatibility.requested_mode(os.environ)
         self._published: tuple[str | None] | None = None
+        self._commands_0_6: bool | None = None
         self.enabled = False
         """Whether the server is in mode 0.1, the only mode that changes how programs are started."""
         self.update(content, ())
@@ -27,6 +29,8 @@ class CompatibilityMode:
         """Update this server's compatibility mode to the one that the coordinator has published in `content`.
         Return the worker processes that must restart because the mode has changed.
         """
+        if content.target is not None:
+            self._tell_senders(is_on=content.target.commands_0_6 or self._explicit == compatibility.COMMANDS_0_6)
         if content.target is None or self._published == (content.target.published_mode,):
             return ()
         published, first, before = (
@@ -47,6 +51,21 @@ class CompatibilityMode:
         return (
             () if first else tuple(node.name for node in nodes if compatibility.roles_restarted_by_switch(node.roles))
         )
+
+    def _tell_senders(self, *, is_on: bool) -> None:
+        """Record the mode 0.6-commands in a file, because it concerns the time when no agent is running."""
+        if is_on == self._commands_0_6:
+            return
+        file = self._layout.root / agent.MODE_FILE
+        try:
+            if is_on:
+                file.touch()
+            else:
+                file.unlink(missing_ok=True)
+        except OSError as problem:
+            _LOG.error("could not record the compatibility mode", reason=redaction.reason(problem))
+        else:
+            self._commands_0_6 = is_on
 
     def roles_sharing_folder(self, node: topology.Node) -> list[str]:
         """Return the roles of a worker process that use the process's folder as their working directory, as under

@@ -235,17 +235,21 @@ FIELDS = {"0.4": (14, 14), "0.5": (15, 16), "0.6": (16, 18)}
 """The number of fields in a release's target and in an ack that the release has stored."""
 
 
-async def after_release(world, served, signer, last, **history):
-    """Return the coordinator that follows the release `last`. The release `signer` has signed the target."""
+async def after_release(world, served, signer, last, event_fields=14, **history):
+    """Return the coordinator that follows the release `last`. The release `signer` has signed the target. By default,
+    release 0.7.0 has stored an event since then.
+    """
     fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[: FIELDS[signer][0]]
     raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
     ack = messages.AckState(
         served.ctx.state.version, "", messages.Level.READY, next(iter(messages.Outcome)), names.Epoch(1, 1)
     )
+    event = msgspec.structs.astuple(records.Event(0.0, "server", served.ctx.state.version))
     seen = [{mic_world.FIRST: [msgspec.structs.astuple(ack)[: FIELDS[last][1]], 0.0]}]
     writes = [
         commands.put(keys.TARGET, raw),
         commands.put(keys.last_seen_key("central"), msgspec.msgpack.encode(seen)),
+        commands.put(keys.event_batch_key(1), msgspec.msgpack.encode([event[:event_fields]])),
     ]
     for entry in served.ctx.state.rollouts.values():
         older = msgspec.structs.replace(entry, **{"was_scheduled": None, "implies_keep": None, **history})
@@ -258,7 +262,7 @@ async def after_release(world, served, signer, last, **history):
 async def modes(world, served):
     _, status = await world.ask(served, base.Verb.STATUS, base.Status())
     listed = status["compatibility_modes"]
-    assert status["compatibility"] == next(iter(listed), "")
+    assert status["compatibility"] == next((mode for mode in listed if mode != "0.6-commands"), "")
     assert served.ctx.state.content.target.recent_mode == "".join({"0.5", "0.6"}.intersection(listed))
     return " ".join(listed)
 
@@ -284,6 +288,35 @@ async def test_the_recent_mode_keeps_the_behaviour_of_the_last_release(signer, l
     assert served.ctx.state.rollouts[served.ctx.state.rollout].implies_keep == bool(expected)
     await served.ctx.require_writable().release()
     assert await modes(world, await lead(world)) == expected
+
+
+@pytest.mark.parametrize(
+    ("signer", "last", "event_fields", "expected"),
+    [
+        ("0.6", "0.6", 12, "0.6-commands"),
+        ("0.5", "0.6", 12, "0.6-commands"),
+        ("0.6", "0.6", 14, ""),
+        ("0.5", "0.5", 12, "0.5"),
+    ],
+)
+async def test_only_a_system_that_comes_directly_from_0_6_keeps_its_commands(signer, last, event_fields, expected):
+    world = World()
+    served = await after_release(world, await lead(world), signer, last, event_fields)
+    await world.apply(served, builders.document())
+    for _ in range(2):
+        assert await modes(world, served) == expected
+        assert served.ctx.state.content.target.commands_0_6 == (expected == "0.6-commands")
+        served = await after_release(world, served, "0.6", "0.6")  # a downgrade drops the field of the target
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
+    assert await modes(world, await after_release(world, served, "0.6", "0.6", 12)) == ""
+
+
+async def test_mode_0_6_commands_is_selected_independently_of_the_other_modes():
+    world = World()
+    served = await lead(world)
+    for release, expected in (("0.1", "0.1"), ("0.6-commands", "0.1 0.6-commands"), ("0.6", "0.6 0.6-commands")):
+        await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release=release))
+        assert await modes(world, served) == expected
 
 
 async def test_mode_0_5_joins_an_earlier_mode_and_survives_downgrades_until_it_is_turned_off():

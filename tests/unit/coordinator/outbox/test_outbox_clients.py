@@ -5,6 +5,7 @@ import json
 import socket
 import threading
 import time
+import types
 
 import pytest
 
@@ -12,6 +13,7 @@ from coordinator.client import taking
 from coordinator.client.portable import agent, exceptions, runtimes
 from coordinator.host import settings
 from nodeagent.servershell.local import restart_notice
+from nodeagent.servershell.upgrades import compatibility_mode
 
 STORED = {"key": "/kv/sales/a1/1", "id": "1", "committed": False}
 UNKNOWN_FIELD = {"error": "unknown key", "code": "usage"}
@@ -108,6 +110,26 @@ def test_a_sender_waits_only_for_a_restarting_agent_or_on_request(
     with pytest.raises(exceptions.UnreachableError):
         runtimes.run(sending.send("sales/", "sale"))
     assert sum(pauses_s) == pytest.approx(expected_s, abs=0.2)
+
+
+@pytest.mark.parametrize(("is_on", "expected_s"), [(True, [0, 30, 30]), (False, [0, 0, 0])])
+def test_an_entry_with_an_id_waits_for_a_stopped_agent_in_mode_0_6_commands(
+    tmp_path_factory, monkeypatch, is_on, expected_s
+):
+    layout, pauses_s = settings.ServerDirectoryLayout(tmp_path_factory.mktemp("server")), []
+    monkeypatch.setattr(time, "sleep", pauses_s.append)
+    monkeypatch.setattr(time, "monotonic", lambda: sum(pauses_s))
+    for published in (True, is_on):
+        target = types.SimpleNamespace(commands_0_6=published, published_mode="")
+        compatibility_mode.CompatibilityMode(layout, types.SimpleNamespace(target=target))
+    sending, waited_s = agent.Sending(runtimes.BLOCKING, str(layout.keys_socket), 0.0, agent.DEFAULT_RETRY_S), []
+    for call in (sending.send("s/", "a"), sending.send("s/", "a", "1"), sending.send_many("s/", {"2": "a"})):
+        with pytest.raises(exceptions.UnreachableError) as caught:
+            runtimes.run(call)
+        assert "--retry" in caught.value.hint
+        waited_s.append(sum(pauses_s))
+        pauses_s.clear()
+    assert waited_s == pytest.approx(expected_s, abs=0.2)
 
 
 @pytest.mark.parametrize("follow", [False, True])
