@@ -4,18 +4,57 @@ import msgspec
 
 CRITICAL, WARNING, INFO = "critical", "warning", "info"
 SEVERITIES = (CRITICAL, WARNING, INFO)
-ROLE, JOB, GROUP, SERVER, SERVER_OFFLINE, SITE_OFFLINE = (
-    "role", "job", "group", "server", "server_offline", "site_offline",
-)  # fmt: skip
-DISK, CLOCK, CERTIFICATE, ROLLOUT, BACKUP, STORE = (
-    "disk",
-    "clock",
-    "certificate",
-    "rollout",
-    "backup",
-    "store",
-)
-RECEIVER, OUTBOX = "receiver", "outbox"
+
+# The kinds of problems. The table in docs/reference/problems.md is generated from their docstrings.
+SITE_OFFLINE = "site_offline"
+"""Critical: No server of a site is connected."""
+SERVER_OFFLINE = "server_offline"
+"""Critical: One server of an online site is not connected."""
+ROLE = "role"
+"""Critical: A role has failed or is down, or a site's last replica fails its probe.
+Warning: A role is degraded, keeps crashing, has fallen back to earlier parameters, is close to a limit, or has a
+problem with a listener.
+"""
+JOB = "job"
+"""Warning: The last run did not succeed."""
+GROUP = "group"
+"""Critical: A standby group has no active instance.
+Warning: No standby could take over.
+"""
+SERVER = "server"
+"""Critical: A server has failed, without naming a role.
+Warning: A server rejects its revision, has been changing for 15 minutes, has a warning about its identity, its
+local socket or its listeners, or may be ahead of its site.
+"""
+ROLLOUT = "rollout"
+"""Critical: A rollout has stopped. Or it was reverted automatically, and nobody has applied a document since."""
+URGENT_FIX = "urgent_fix"
+"""Warning: A site cannot get the urgent change that it owes."""
+DISK = "disk"
+"""Critical: A disk is full or read-only.
+Warning: A disk is nearly full.
+"""
+CLOCK = "clock"
+"""Warning: A clock is wrong by more than a minute."""
+OUTBOX = "outbox"
+"""Critical: An outbox has no room for an entry of 1 MiB.
+Warning: A backlog or an untaken entry is older than 15 minutes, a consumer fails on an entry, or entries are
+damaged.
+"""
+CERTIFICATE = "certificate"
+"""Critical: The certificate of the CA or of a server expires within 7 days.
+Warning: The certificate of the CA or of a server expires within 60 days, or your own HTTPS certificate expires
+within 14 days.
+"""
+BACKUP = "backup"
+"""Warning: The last backup is older than two days, or there is none."""
+RECEIVER = "receiver"
+"""Warning: The last notification to a receiver was not delivered."""
+STORE = "store"
+"""Critical: The store needs recovery or reports an alarm.
+Warning: A member lags, secrets are lost, the keys use 90% of their quota, etcd uses 80% of its own, or an account,
+a token, a site, a port or the space for servers' keys is close to a limit.
+"""
 
 
 class OpenProblem(msgspec.Struct, frozen=True):

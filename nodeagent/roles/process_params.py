@@ -160,25 +160,40 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     command: Annotated[
         tuple[str, ...],
-        msgspec.Meta(min_length=1, description="The program and its arguments. The command does not run in a shell."),
+        msgspec.Meta(
+            min_length=1,
+            description=(
+                "The program and its arguments. The command does not run in a shell. A bare name is looked up in the "
+                "role's `PATH`, and a relative path is resolved against `directory`."
+            ),
+        ),
     ]
     environment: Annotated[
-        dict[str, str], _description("Environment variables in addition to those that Tiercast sets.")
+        dict[str, str],
+        _description(
+            "Environment variables in addition to `PATH`, `LANG`, `HOME` and the `TIERCAST_` variables. Nothing "
+            "is inherited from the server agent."
+        ),
     ] = msgspec.field(default_factory=dict)
     directory: Annotated[
         str,
         _description(
-            "The working directory, as an absolute path. The default is the role's state directory, `{state}`."
+            "The working directory and `HOME`, as an absolute path. The default is the role's state directory, "
+            "`{state}`."
         ),
     ] = ""
     files: Annotated[
         dict[str, str | File],
-        _description("The program's files by name. They are written to the directory `{files}`."),
+        _description(
+            "The program's files by name. They are written to the directory `{files}`. Each file is a string or a"
+            ' map, whose default `mode` is `"0600"`.'
+        ),
     ] = msgspec.field(default_factory=dict)
     artifacts: Annotated[
         dict[str, str],
         _description(
-            "Uploaded artifacts, such as `app: shop/2`. `{artifact:app}` is the read-only folder with the files."
+            "Uploaded artifacts, such as `app: shop/2`. `{artifact:app}` is the read-only folder with the files. "
+            "This parameter requires `schema: tiercast/2`."
         ),
     ] = msgspec.field(default_factory=dict)
     reload: Annotated[
@@ -191,7 +206,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     stop: Annotated[Stop, _description("How the program is stopped.")] = Stop()
     stateful: Annotated[
         bool,
-        _description("If true, a change that moves the role to another server is rejected (rules D4 and D10)."),
+        _description(
+            "If true, a change that moves the role to another server is rejected (rules D4 and D10), unless the "
+            "role has a `standby`. The plan warns when a role stops being stateful."
+        ),
     ] = False
     identity: Annotated[
         Name | None,
@@ -212,10 +230,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     )
     health: Annotated[
         Ready | None,
-        _description("The probe that runs once the program is ready. The default is the `ready` probe."),
+        _description(
+            "The probe that runs once the program is ready: `tcp`, `exec` or `http`. The default is the `ready` probe."
+        ),
     ] = None
     start_timeout: Annotated[
-        Duration, _description("How long the program may take to become ready after a start or a reload.")
+        Duration,
+        _description("How long the program may take to become ready after a start or a reload. The limit is 24h."),
     ] = "5m"
     restart: Annotated[
         Literal["always", "on-failure", "never"],
@@ -238,7 +259,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     ] = ()
     user: Annotated[
         Account | None,
-        _description("The user that runs the program. To switch to another user, the server agent must run as root."),
+        _description(
+            "The user that runs the program. The default is the server agent's user. To switch to another user, "
+            "the server agent must run as root."
+        ),
     ] = None
     group: Annotated[
         Account | None,
@@ -302,19 +326,24 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     lease: Annotated[
         Duration | None,
         _description(
-            "How long the active instance of a `group` keeps running without contact with a majority of the group's "
-            "voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
+            "The failover lease: how long the active instance of a `group` keeps running without contact with a "
+            "majority of the group's voters, before another instance takes over. `0s` means indefinitely. The "
+            "default is `stop.timeout` plus 20s, but at least 30s."
         ),
     ] = None
     voters: Annotated[
         Voters | None,
-        _description("Which servers of the site vote on the lease of a `group`, besides the servers of its instances."),
+        _description(
+            "Which servers of the site vote on the lease of a `group`, besides the servers of its instances. By "
+            "default, up to five servers of the site vote."
+        ),
     ] = None
     data_directory: Annotated[
         Text | None,
         _description(
-            "The folder in which the program keeps its data, such as `{state}/data`. An instance with standbys keeps a "
-            "marker there, by which a deleted folder or an old image is recognised."
+            "The folder in which the program keeps its data, such as `{state}/data`. An instance with standbys "
+            "keeps a marker there, by which a deleted folder or an old image is recognised. The path is absolute "
+            "or begins with `{state}`, and may contain `{role}`, `{server}` and `{site}`."
         ),
     ] = None
     sandbox: Annotated[

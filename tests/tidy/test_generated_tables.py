@@ -5,9 +5,12 @@ To update the tables after a change, run `TIERCAST_REWRITE_GOLDEN=1 pytest tests
 
 import ast
 import functools
+import itertools
+import json
 import os
 import re
 
+import msgspec
 import pytest
 
 from coordinator import errors
@@ -16,6 +19,8 @@ from coordinator.apitypes import routes
 from coordinator.cli import exits
 from coordinator.propagation import operations
 from coordinator.support import metric_catalogue
+from nodeagent.roles import process_params
+from nodeagent.roles.jobs import params as job_params
 from tests.tidy import table_links, tree
 
 DOCS = tree.ROOT / "docs"
@@ -102,9 +107,56 @@ def metrics(group):
     return table(("Metric", "Labels", "Description"), rows)
 
 
+def default_text(field):
+    if field.required:
+        return "required"
+    value = None if field.default is msgspec.NODEFAULT else field.default
+    if isinstance(value, msgspec.Struct):
+        keys = ", ".join(f"{key}: {one}" for key, one in msgspec.to_builtins(value).items() if one)
+        return f"`{{{keys}}}`" if keys else ""
+    if value in (None, "", ()):
+        return ""
+    return f"`{value if isinstance(value, str) and not value.isdigit() else json.dumps(value)}`"
+
+
+def choices(kind):
+    """Yield a sentence that lists the values of an enumeration, or the keys of a struct, within a parameter's type."""
+    if isinstance(kind, msgspec.inspect.LiteralType):
+        yield f"Values: {', '.join(f'`{value}`' for value in sorted(kind.values))}."
+    if isinstance(kind, msgspec.inspect.StructType):
+        yield f"Keys: {', '.join(f'`{field.encode_name}`' for field in kind.fields)}."
+    for inner in (*getattr(kind, "types", ()), *(getattr(kind, name, None) for name in ("type", "value_type"))):
+        yield from choices(inner) if inner else ()
+
+
+def parameters(params, inherited=()):
+    rows = []
+    for field in msgspec.inspect.type_info(params).fields:
+        if field.name not in inherited:
+            listed = () if field.name == "health" else choices(field.type)  # it takes only some keys of its struct
+            text = " ".join((field.type.extra_json_schema["description"], *listed))
+            link = table_links.PARAMETERS.get(field.name)
+            rows.append((f"`{field.name}`", default_text(field), with_link(text, link)))
+    return table(("Parameter", "Default", "Description"), rows)
+
+
+def problem_kinds():
+    """Describe each constant of `apitypes.problems` other than the severities, from its docstring."""
+    rows = []
+    for node, following in itertools.pairwise(tree.syntax(tree.ROOT / "coordinator/apitypes/problems.py").body):
+        if isinstance(node, ast.Assign) and isinstance(node.value, ast.Constant):
+            kind, text = node.value.value, " ".join(following.value.value.split())
+            critical, _, warning = text.removeprefix("Critical: ").partition("Warning: ")
+            rows.append((f"`{kind}`", critical.strip(), warning, table_links.PROBLEMS.get(kind, "")))
+    return table(("Kind", "Critical", "Warning", "Details"), rows)
+
+
 METRIC_GROUPS = (metric_catalogue.SYSTEM, metric_catalogue.WEB_ROLE, metric_catalogue.SERVER, metric_catalogue.MACHINE)
 TABLES = {
     "reference/metrics.md": [functools.partial(metrics, group) for group in METRIC_GROUPS],
+    "reference/programs.md": [lambda: parameters(process_params.ProcessParams)],
+    "reference/jobs.md": [lambda: parameters(job_params.JobParams, process_params.ProcessParams.__struct_fields__)],
+    "reference/problems.md": [problem_kinds],
     "reference/errors.md": [error_codes],
     "reference/api-endpoints.md": [coordinator_endpoints, web_role_endpoints],
     OPERATIONS_PAGE: [protocol_operations],

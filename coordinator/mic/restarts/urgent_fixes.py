@@ -19,7 +19,7 @@ from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
 
-PROBLEM = "urgent_fix"
+PROBLEM = problems.URGENT_FIX
 
 
 def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:

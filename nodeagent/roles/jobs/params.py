@@ -29,7 +29,10 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     schedule: Annotated[
         str | None,
         msgspec.Meta(
-            description="A cron expression in the site's time zone. Without a schedule, the job runs only on request.",
+            description=(
+                "A cron expression with five fields in the site's time zone, or `@hourly`, `@daily`, `@weekly`, "
+                "`@monthly` or `@yearly`. Without a schedule, the job runs only on request."
+            ),
             examples=["0 2 * * *", "@hourly"],
         ),
     ] = None
@@ -37,14 +40,20 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         process_params.Duration,
         msgspec.Meta(
             description=(
-                "Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each "
-                "server has its own delay, which is the same for every run."
+                "Spreads scheduled runs over this duration, so that servers do not all run the job at once. The delay"
+                " is derived from the names of the server and the role, so it is the same for every run. The limit is"
+                " 24 hours."
             )
         ),
     ] = "0s"
     timeout: Annotated[
         process_params.Duration,
-        msgspec.Meta(description="How long a run may take before all of its processes are stopped."),
+        msgspec.Meta(
+            description=(
+                "How long a run may take. Its processes then get the signal `stop.signal`, and SIGKILL after "
+                "`stop.timeout`. The limit is 30 days."
+            )
+        ),
     ] = "1h"
     catch_up: Annotated[
         bool,
@@ -65,9 +74,15 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     ] = ()
     retries: Annotated[
         int,
-        msgspec.Meta(ge=0, le=RETRIES_MAX, description="How often a run is repeated if it fails or times out."),
+        msgspec.Meta(
+            ge=0,
+            le=RETRIES_MAX,
+            description=("How often a run is repeated if it fails or times out. The limit is 100."),
+        ),
     ] = 0
-    retry_delay: Annotated[process_params.Duration, msgspec.Meta(description="The pause before each retry.")] = "30s"
+    retry_delay: Annotated[
+        process_params.Duration, msgspec.Meta(description=("The pause before each retry. The limit is 24 hours."))
+    ] = "30s"
     follows: Annotated[
         str | None,
         msgspec.Meta(
