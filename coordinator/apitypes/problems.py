@@ -12,8 +12,8 @@ SERVER_OFFLINE = "server_offline"
 """Critical: One server of an online site is not connected."""
 ROLE = "role"
 """Critical: A role has failed or is down, or a site's last replica fails its probe.
-Warning: A role is degraded, keeps crashing, has fallen back to earlier parameters, is close to a limit, or has a
-problem with a listener.
+Warning: A role is degraded, keeps crashing, has fallen back to earlier parameters, is close to a limit, reports
+a problem itself, or has a problem with a listener.
 """
 JOB = "job"
 """Warning: The last run did not succeed."""
