@@ -5,9 +5,8 @@ import os
 from collections.abc import Callable, Generator, Sequence
 
 from coordinator.apitypes import base, kv
-from coordinator.client import selection
+from coordinator.client import address_book, selection
 from coordinator.client.portable import closable, runtimes
-from coordinator.host import contexts
 from coordinator.support import service_messages
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
 
@@ -223,10 +222,6 @@ class Client:
         return rollouts.wait(applied, timeout, self._system, transport.connect, self._add_address)
 
     def _add_address(self, url: str) -> None:
-        """Make a new address of the API the first address that this client tries. A migration that moves the API
-        may remove the old addresses.
-        """
-        system = self._system
-        servers = (url, *(server for server in system.servers if server != url))
-        self._system = contexts.Context(servers, system.ca, system.token)
+        """Add a new address of the API, because a migration that moves the API may remove the old addresses."""
+        self._system = address_book.with_moved(self._system, url, self._api.announced)
         self._api = transport.create(self._system, self._retry_s)

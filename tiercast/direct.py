@@ -6,6 +6,7 @@ background while requests use HTTPS, so an address that drops packets never cost
 
 import contextlib
 import functools
+import math
 import os
 import select
 import ssl
@@ -31,6 +32,7 @@ RETRY_S, RETRY_MAX_S = 0.25, 30.0  # between attempts to connect
 STABLE_S = 1.0  # the shortest time between two connections
 SILENT_RETRY_S = 10.0  # after the second connection that has fallen silent
 LASTING_S = 300.0  # the longest such delay; a connection of this age shows that the path works
+REFRESH_S, REFRESH_MAX_S = 5.0, 300.0  # between the requests that keep the addresses of the web roles current
 
 _Kind = Callable[[ssl.SSLSocket, str], direct_connection.Connection]
 
@@ -99,6 +101,7 @@ class Channel:
         self._client, self._token = client, system.token.strip()
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()
+        self._refresh_at, self._refreshes = math.inf, 0
         self._process = ownership.current_process()
         self._slots: dict[Hashable, _Slot] = {}
         self._busy_threads: set[int] = set()
@@ -128,7 +131,30 @@ class Channel:
                 return None
             await runtime.sleep(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, 0.1)
+        if time.monotonic() >= self._refresh_at:
+            self._start_refresh()
         return connection
+
+    def _plan_refresh(self, refreshes: int) -> None:
+        self._refreshes = refreshes
+        self._refresh_at = time.monotonic() + backoff.delay_s(refreshes, REFRESH_S, REFRESH_MAX_S)
+
+    def _start_refresh(self) -> None:
+        """Send an HTTPS request in a thread, because only a web role announces the addresses of the web roles. They
+        change most often just after a new coordinator has taken over.
+        """
+        self._plan_refresh(self._refreshes + 1)
+        with contextlib.suppress(RuntimeError):  # as in `_start_attempt`
+            threading.Thread(target=self._refresh, name="tiercast refresh", daemon=True).start()
+
+    def _refresh(self) -> None:
+        with contextlib.suppress(errors.TiercastError):
+            self._request_endpoints()
+
+    def _request_endpoints(self) -> tuple[kv.Endpoint, ...]:
+        ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
+        with contextlib.closing(self._client.copy()) as client:
+            return client.call(ask).as_(kv.Endpoints).endpoints
 
     async def standby(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
         """Return the caller's connection to a standby, or None if it must read from the active coordinator."""
@@ -202,14 +228,14 @@ class Channel:
         if offered := self._offered:
             self._endpoints, self._offered = offered, ()
             return True
-        ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
         try:
-            with contextlib.closing(self._client.copy()) as client:
-                endpoints = client.call(ask).as_(kv.Endpoints).endpoints
+            endpoints = self._request_endpoints()
         except errors.TiercastError as error:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
             endpoints = ()  # an older system, or an error that the caller's own request will report
+        if self._is_active:
+            self._plan_refresh(0)
         usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]
         self._endpoints = tuple(one for one in usable if one.active == self._is_active)
         if self._is_active and (offered := tuple(one for one in usable if not one.active)):

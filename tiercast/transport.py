@@ -102,6 +102,11 @@ class Transport:
     def place(self) -> str:
         return self._client.place
 
+    @property
+    def announced(self) -> str:
+        """The addresses of the web roles, as the last response has announced them."""
+        return self._client.addresses.announced if isinstance(self._client, https.HttpsClient) else ""
+
     def once(self, response_s: float = api_client.ANSWER_S, skip: int = 0) -> "Transport":
         """Return a transport that makes a single attempt and waits `response_s` seconds for its response.
         The attempt tries the first `skip` addresses last.

@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import effects, errors, role
 from coordinator.cli import line_breaks
-from coordinator.client import api_client, selection
+from coordinator.client import address_book, api_client, selection
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts, durations, settings
 from coordinator.support import redaction
@@ -76,6 +76,8 @@ class Session:
         """The mode that `TIERCAST_COMPAT` turns on."""
         self.mode = compatibility.OFF
         """The compatibility mode, which the environment or a response turns on."""
+        self.announced = ""
+        """The addresses of the web roles, as the last response has announced them."""
         self._out = out
         self._stderr = talk
         self._connect = connect
@@ -253,9 +255,9 @@ class Session:
         def edited(known: contexts.Contexts) -> contexts.Contexts:
             name = self.context or known.current
             context = known.contexts.get(name)
-            if context is None or url in context.servers:
+            if context is None or url in context.own_servers:
                 return known
-            updated = contexts.Context((url, *context.servers), context.ca, context.token)
+            updated = address_book.with_moved(context, url, self.announced)
             return contexts.Contexts(known.current, {**known.contexts, name: updated})
 
         try:
@@ -299,6 +301,9 @@ class _NotifyingClient:
             ask = msgspec.structs.replace(ask, headers={**ask.headers, compatibility.HEADER: mode})
         answer = self._client.call(ask)
         self._session.mode = compatibility.oldest(self._session.mode, answer.mode)
+        if answer.unsaved_reason and self._session.terminal and not self._session.announced:
+            self._session.message(f"note: the addresses of the web roles were not saved: {answer.unsaved_reason}")
+        self._session.announced = answer.announced or self._session.announced
         if answer.moved and self._moved is not None:
             self._moved(answer.moved)
             self._moved = None

@@ -18,6 +18,7 @@ CFG = "/api/admin/v1/cfg"
 ADMIN = "/api/admin/v1"
 AS_OF = "Tiercast-As-Of"
 MOVED = "Tiercast-Moved-To"
+SERVERS = "Tiercast-Servers"
 
 OLDER = "upgrade the servers that run the roles of type ws and mic"
 
@@ -94,6 +95,10 @@ class Answer(msgspec.Struct, frozen=True):
     """The server's current address, if the request was sent to a former one."""
     mode: str = ""
     """The compatibility mode of the server that responded."""
+    announced: str = ""
+    """The addresses of the web roles, separated by commas, if the server has announced them."""
+    unsaved_reason: str = ""
+    """Why those addresses could not be saved in the context, or an empty string."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that

@@ -52,6 +52,9 @@ class Connection:
         self.proxy = proxy.choose(environment, server[0])
         self.idle_since: float | None = None
         """When the last response ended, or None if the connection has not carried a request yet."""
+        self.accept_s: float | None = None
+        """A shorter timeout for the TCP connection alone."""
+        self.was_accepted = False
         self._tls = tls
         self._proxy_failure = ""
         self._socket: ssl.SSLSocket
@@ -78,7 +81,8 @@ class Connection:
     async def _open(
         self, runtime: runtimes.Runtime, timeout_s: float, silent_s: int, through: http_proxy.Proxy | None
     ) -> None:
-        with await _connect(runtime, through.address if through else self.server, timeout_s) as plain:
+        with await _connect(runtime, through.address if through else self.server, self.accept_s or timeout_s) as plain:
+            self.was_accepted = True
             if through:
                 await runtimes.send_all(runtime, plain, through.request(self.target), timeout_s)
                 response = http_proxy.Response()

@@ -1,8 +1,8 @@
 """An HTTPS client for the API. The client uses only the standard library, so that a command starts in milliseconds.
 
-- The client trusts only the context's CA.
-- The client tries the context's addresses in order, and moves on to the next address if a server cannot reach a
-  coordinator.
+- The client trusts only the context's CA, also at the addresses that it has learned.
+- The client tries the addresses in the order of its `address_book`, and moves on to the next address if a server cannot
+  reach a coordinator.
 - If a request for a change gets no response, the client never sends it to another server automatically, because the
   change may already have been made. The caller may repeat the request with the same idempotency key.
 - A connection is used again if the server has not closed it.
@@ -10,7 +10,6 @@
 - Refused connections are retried briefly (see `retry`).
 """
 
-import contextlib
 import copy
 import math
 import os
@@ -22,13 +21,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import effects, errors, limits
-from coordinator.client import api_client, connections, http_messages, retry
+from coordinator.client import address_book, api_client, connections, http_messages, retry
 from coordinator.client.portable import runtimes
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts
-from coordinator.support import endpoints
 
 CONNECT_S = 5.0
+FIRST_CONNECT_S = 1.5
+"""How long a server has to accept a TCP connection before the other servers are tried. It covers one lost packet."""
 ANSWER_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as a JSON string
 IDLE_S = 2.0
 """How long a connection is kept by default. If a kept connection has died unnoticed, the outcome of the next change is
@@ -56,7 +56,7 @@ class HttpsClient:
         self._pool = connections.Pool(idle_s)
         self._clock, self._sleep = clock, sleep
         self._environment = environment
-        self._servers = [parse_address(server) for server in context.servers]
+        self.addresses = address_book.AddressBook(context, clock)
         self._token = _validate_token(context.token)
         self.tls = _pinned_context(context.ca)
         self.place = context.servers[0]
@@ -88,6 +88,7 @@ class HttpsClient:
             try:
                 answer = await self._read_response(runtime, connection, ask)
             except api_client.ProblemError as problem:
+                self._record_response(connection, has_coordinator=problem.problem.code not in _WITHOUT_COORDINATOR)
                 if problem.problem.code not in _ELSEWHERE:
                     raise
                 fallbacks.append(problem)
@@ -97,6 +98,7 @@ class HttpsClient:
                     raise _unknown_outcome(connection.url, error) from error
                 attempts.record_failure(connection, error)
             else:
+                self._record_response(connection, has_coordinator=not answer.as_of)
                 if not answer.as_of:
                     return answer
                 fallbacks.insert(0, answer)
@@ -107,41 +109,55 @@ class HttpsClient:
         return fallbacks[0]
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
-        """Yield the lines of a streaming response from the first reachable server. If no data arrives for
-        `ask.timeout_s` seconds, raises `UnreachableError`.
+        """Yield the lines of a streaming response from the first server that can reach a coordinator. If no data
+        arrives for `ask.timeout_s` seconds, raises `UnreachableError`.
         """
         self._pool.close()  # a stream is not repeated, so it gets a new connection
-        attempts = self._new_attempts(ask)
-        connection = runtimes.run(self._next_connection(runtimes.BLOCKING, ask, attempts))
-        if connection is None:
-            raise attempts.error()
-        with contextlib.closing(connection):
+        attempts, rejection = self._new_attempts(ask), None
+        while connection := runtimes.run(self._next_connection(runtimes.BLOCKING, ask, attempts)):
             try:
                 runtimes.run(connection.send(runtimes.BLOCKING, self._request(connection, ask), ask.timeout_s))
                 yield from _lines(connection, ask.timeout_s)
+            except api_client.ProblemError as problem:
+                if problem.problem.code not in _ELSEWHERE:
+                    raise
+                self.addresses.record_failure(connection.server)
+                rejection = rejection or problem
             except OSError as error:
+                self.addresses.record_failure(connection.server)
                 raise errors.UnreachableError(f"{connection.url}: {connection.explain(error)}") from error
+            else:
+                return
+            finally:
+                connection.close()
+        raise rejection or attempts.error()
 
     def close(self) -> None:
         """Close the idle connections. A later request opens a new one."""
         self._pool.close()
 
     def copy(self) -> "HttpsClient":
-        """Return a client that has the current addresses and its own connections."""
+        """Return a client that shares the addresses and has its own connections."""
         other = copy.copy(self)
         other._pool = connections.Pool(IDLE_S)  # noqa: SLF001 of the same class
         return other
+
+    def _record_response(self, connection: connections.Connection, *, has_coordinator: bool) -> None:
+        if has_coordinator:
+            self.addresses.record_success(connection.server)
+        else:
+            self.addresses.record_failure(connection.server)
 
     def _deprioritise(self, connection: connections.Connection) -> None:
         """Move a server that failed to the end of the list, so that later requests do not wait for it. The idle
         connections may have failed for the same reason, and are closed.
         """
-        self._servers = sorted(self._servers, key=lambda server: server == connection.server)
+        self.addresses.record_failure(connection.server)
         self._pool.close()
 
     def _new_attempts(self, ask: api_client.Ask) -> "_Attempts":
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s, ask.limit_s) if ask.patient else 0.0
-        servers = self._servers
+        servers = self.addresses.in_order()
         first = ask.skip % len(servers)
         return _Attempts(servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s))
 
@@ -153,11 +169,19 @@ class HttpsClient:
             connection = self._pool.acquire(server)
             if connection is None:
                 connection = connections.Connection(server, self.tls, self._environment)
+                timeout_s = min(CONNECT_S, ask.timeout_s)
+                is_hurried = attempts.is_hurried(server) and connection.proxy is None and timeout_s > FIRST_CONNECT_S
+                connection.accept_s = FIRST_CONNECT_S if is_hurried else None
                 try:
-                    await _open_connection(runtime, connection, min(CONNECT_S, ask.timeout_s), self._silent_s)
+                    await connection.open(runtime, timeout_s, self._silent_s)
                 except OSError as error:
-                    self._servers = sorted(self._servers, key=server.__eq__)
+                    # A learned address can belong to somebody else in the client's network.
+                    if isinstance(error, ssl.SSLCertVerificationError) and self.addresses.is_own(server):
+                        raise _identity_error(connection, error) from error
+                    self.addresses.record_failure(server)
                     attempts.record_failure(connection, error)
+                    if is_hurried and isinstance(error, TimeoutError) and not connection.was_accepted:
+                        attempts.postpone(server)
                     continue
             attempts.has_connected = True
             return connection
@@ -189,22 +213,27 @@ class HttpsClient:
         headers = response.headers
         as_of = headers.get(api_client.AS_OF.lower(), "")
         answer = api_client.answered(response.status, bytes(response.body), as_of)
+        self.addresses.learn(headers.get(api_client.SERVERS.lower(), ""))
         moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
         mode = compatibility.oldest(headers.get(compatibility.HEADER.lower(), ""))
-        return msgspec.structs.replace(answer, place=connection.url, moved=moved, mode=mode)
+        return msgspec.structs.replace(
+            answer,
+            place=connection.url,
+            moved=moved,
+            mode=mode,
+            announced=self.addresses.announced,
+            unsaved_reason=self.addresses.unsaved_reason,
+        )
 
     def _add_address(self, moved: str) -> str:
         """Add the new address that a server has announced to the addresses for later requests. Return the new
         address, or an empty string if it is missing or invalid.
         """
         try:
-            new_address = parse_address(moved) if moved else None
+            if moved:
+                self.addresses.follow_move(moved)
         except errors.UsageError:
             return ""
-        if new_address is None:
-            return ""
-        if new_address not in self._servers:
-            self._servers = [new_address, *self._servers]
         return moved
 
 
@@ -260,6 +289,8 @@ def _validate_token(token: str) -> str:
 
 _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
 """Errors of a server that did nothing because it cannot reach a coordinator. Another server may succeed."""
+_WITHOUT_COORDINATOR = _ELSEWHERE | {"lost", "unknown_outcome"}
+"""The further errors come from a server that has lost its coordinator, which may have received the request."""
 
 
 class _Attempts:
@@ -270,6 +301,7 @@ class _Attempts:
         self.has_connected = False
         self._untried = servers
         self._restarting: list[connections.Server] = []
+        self._slow: set[connections.Server] = set()
         self._reasons: dict[str, str] = {}
         self._unknown_host = self._proxied = False
 
@@ -277,6 +309,15 @@ class _Attempts:
         if not self._untried and self._restarting and not self.has_connected and self.patience.wait_for_retry():
             self._untried, self._restarting = self._restarting, []
         return self._untried.pop(0) if self._untried else None
+
+    def is_hurried(self, server: connections.Server) -> bool:
+        """Return whether to give up early on a connection to this server, because other servers are waiting."""
+        return bool(self._untried or self._slow) and server not in self._slow
+
+    def postpone(self, server: connections.Server) -> None:
+        """Try a server again after the others, with the whole timeout."""
+        self._slow.add(server)
+        self._untried.append(server)
 
     def record_failure(self, connection: connections.Connection, error: OSError) -> None:
         """Record why a connection failed. If the same server fails again, the newer reason replaces the older one."""
@@ -307,16 +348,11 @@ class _Attempts:
         return errors.UnreachableError(f"no answer from {text}{self.patience.duration_suffix()}", hint=hint)
 
 
-async def _open_connection(
-    runtime: runtimes.Runtime, connection: connections.Connection, timeout_s: float, silent_s: int = 0
-) -> None:
-    try:
-        await connection.open(runtime, timeout_s, silent_s)
-    except ssl.SSLCertVerificationError as error:
-        raise errors.IdentityError(
-            f"the certificate of {connection.url} could not be verified for this context: {connection.explain(error)}",
-            hint=_certificate_error_hint(error),
-        ) from error
+def _identity_error(connection: connections.Connection, error: ssl.SSLCertVerificationError) -> errors.IdentityError:
+    return errors.IdentityError(
+        f"the certificate of {connection.url} could not be verified for this context: {connection.explain(error)}",
+        hint=_certificate_error_hint(error),
+    )
 
 
 _NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
@@ -372,7 +408,9 @@ def find_verified_server(servers: Sequence[str], ca: str) -> str:
     for server in map(parse_address, servers):
         connection = connections.Connection(server, tls, os.environ)
         try:
-            runtimes.run(_open_connection(runtimes.BLOCKING, connection, CONNECT_S))
+            runtimes.run(connection.open(runtimes.BLOCKING, CONNECT_S))
+        except ssl.SSLCertVerificationError as error:
+            raise _identity_error(connection, error) from error
         except OSError as error:
             failures.append(f"{connection.url}: {connection.explain(error)}")
         else:
@@ -384,16 +422,7 @@ def find_verified_server(servers: Sequence[str], ca: str) -> str:
     )
 
 
-def parse_address(server: str) -> tuple[str, int]:
-    """Return the host and port of a system's URL. Raises `UsageError` if the URL is invalid."""
-    scheme, hosts, rest = endpoints.split_url(server if "://" in server else f"https://{server}")
-    endpoint = endpoints.parse(hosts, limits.PORT_WS)
-    if scheme != "https" or endpoint is None or rest.strip("/"):
-        raise errors.UsageError(
-            f"{endpoints.redact_url(server)} is not a valid address of a system",
-            hint="write the address in the form https://host:8443",
-        )
-    return endpoint.host.lower(), endpoint.port
+parse_address = address_book.parse
 
 
 def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:

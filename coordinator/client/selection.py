@@ -3,6 +3,8 @@
 import pathlib
 from collections.abc import Mapping
 
+import msgspec
+
 from coordinator import errors
 from coordinator.host import contexts, dev_servers, pem, settings
 from coordinator.support import redaction
@@ -21,11 +23,12 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     is_complete = server and CA in environment and not name
     context = contexts.Context("") if is_complete else _stored_context(environment, name, server)
     ca = settings.variable(environment, CA)
-    return contexts.Context(
-        tuple(server.split(",")) if "," in server else server or context.server,
-        _read_ca_file(ca) if ca else context.ca,
-        settings.variable(environment, TOKEN).strip() or context.token,
-    )
+    ca = _read_ca_file(ca) if ca else context.ca
+    token = settings.variable(environment, TOKEN).strip() or context.token
+    if not server:
+        return msgspec.structs.replace(context, ca=ca, token=token)
+    several = tuple(filter(None, map(str.strip, server.split(",")))) if "," in server else ()
+    return contexts.Context(several or server, ca, token)
 
 
 def _stored_context(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:
@@ -33,7 +36,8 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     known = contexts.read(place)
     name = name or known.current
     if name in known.contexts:
-        return known.contexts[name]
+        stored = known.contexts[name]
+        return contexts.StoredContext(stored.server, stored.ca, stored.token, place=place, name=name)
     if not (known.contexts or name or server) and (found := dev_servers.find(place)):
         return found
     if not known.contexts and server:

@@ -10,7 +10,8 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import core_params, document_pair, expansion, topology
+from coordinator.config import core_params, document_pair, expansion, public_addresses, topology
+from coordinator.support import endpoints as support_endpoints
 from coordinator.support import wording
 
 NAMED = 3
@@ -62,6 +63,30 @@ def endpoints(expanded: expansion.Expanded) -> tuple[AdminEndpoint, ...]:
 def serves_admin_api(web: expansion.PlacedRole, master: names.SiteName | None) -> bool:
     """Return whether a web role serves the administration API."""
     return web.params.get("admin") is True or web.site == master
+
+
+def announced_urls(expanded: expansion.Expanded, name: names.RoleName) -> tuple[str, ...]:
+    """Return the addresses that a web role announces to its clients: those of the web roles of its own site that serve
+    all that it serves. Public addresses follow the addresses within the site, and former addresses come last.
+    """
+    own, master = expanded.roles.get(name), document_pair.master_site(expanded)
+    if own is None:
+        return ()
+    peers = [
+        one
+        for one in topology.roles_of_type(expanded, core_params.WS)
+        if one.site == own.site and serves_admin_api(one, master) >= serves_admin_api(own, master)
+    ]
+    inner, outer, former = [], [], []
+    for one in peers:
+        assert one.server is not None
+        server = expanded.document.servers[one.server]
+        if one.address != expansion.ANY_ADDRESS:
+            inner.append((one.address, port(one)))
+        if public := public_addresses.of_server(server):
+            outer.append((public.host.removesuffix("."), public.ports.get(core_params.WS, port(one))))
+        former += [(address, port(one)) for address in expansion.listen_addresses(server, one.interface)[1:]]
+    return tuple(dict.fromkeys(f"https://{support_endpoints.Endpoint(*one)}" for one in (*inner, *outer, *former)))
 
 
 def is_system_wide_role(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> bool:

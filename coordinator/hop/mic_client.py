@@ -22,6 +22,7 @@ from coordinator.propagation.transfer import encoding
 
 _NO_LINK = names.LinkId(0)
 LINK_WAIT_S = 3.0  # a restarting MIC is back within this time, so that callers do not notice
+CUT_OFF_S = 10.0  # longer than a failover, so another web role probably has a coordinator
 
 Output = (
     events.Dial
@@ -144,6 +145,8 @@ class Upstream:
         self._up = anyio.Event()
         self.away_since: float | None = self._clock.monotonic()
         """The monotonic time since which the coordinator has been disconnected, or None while it is connected."""
+        self.has_alternative = False
+        """Whether callers can turn to another web role, so that a long outage should not make them wait."""
 
     def start(self, parents: tuple[events.Parent, ...]) -> None:
         self.follow(parents)
@@ -181,7 +184,8 @@ class Upstream:
         """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises
         `NoCoordinatorError` if no coordinator responds.
         """
-        if not self.is_connected:
+        since = self.away_since
+        if since is not None and not (self.has_alternative and self._clock.monotonic() - since > CUT_OFF_S):
             with anyio.move_on_after(LINK_WAIT_S):
                 await self._up.wait()
         if not self.is_connected:

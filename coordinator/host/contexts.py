@@ -16,7 +16,7 @@ import shlex
 import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
@@ -30,6 +30,8 @@ WAIT_S = 10.0
 _POLL_S = 0.01
 _NO_LOCKS = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 _FILE = "tiercast/contexts.yaml"
+LEARNED_MARK = "//"
+"""Ends each address that a client has learned. Earlier releases reject a new key, but ignore these slashes."""
 
 
 class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -44,7 +46,34 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     @property
     def servers(self) -> tuple[str, ...]:
         """Return the addresses of the system, in the order in which a client tries them."""
+        return (*self.own_servers, *self.learned_servers)
+
+    @property
+    def entries(self) -> tuple[str, ...]:
+        """Return the addresses as the file has them, with the marks of the learned ones."""
         return (self.server,) if isinstance(self.server, str) else self.server
+
+    @property
+    def own_servers(self) -> tuple[str, ...]:
+        """Return the addresses that the user has given. The first address is always one of them."""
+        return (*self.entries[:1], *(one for one in self.entries[1:] if not one.endswith(LEARNED_MARK)))
+
+    @property
+    def learned_servers(self) -> tuple[str, ...]:
+        """Return the addresses that the system has announced."""
+        return tuple(one.removesuffix(LEARNED_MARK) for one in self.entries[1:] if one.endswith(LEARNED_MARK))
+
+    def with_servers(self, own: Sequence[str], learned: Sequence[str]) -> Self:
+        """Return this context with other addresses."""
+        entries = (*own, *(one + LEARNED_MARK for one in learned))
+        return self if entries == self.entries else msgspec.structs.replace(self, server=entries)
+
+
+class StoredContext(Context, frozen=True, kw_only=True):
+    """A context whose addresses come from a file, in which a client therefore saves the addresses that it learns."""
+
+    place: pathlib.Path
+    name: str
 
 
 class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -145,14 +174,14 @@ def write_context(place: pathlib.Path, name: str, server: str | Sequence[str], c
     change(place, lambda known: Contexts(current=name, contexts={**known.contexts, name: added}))
 
 
-def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
-    """Apply `edit` to the stored contexts while holding the file's lock.
+def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts], *, wait_s: float | None = None) -> None:
+    """Apply `edit` to the stored contexts while holding the file's lock. `wait_s` replaces `WAIT_S`.
 
     Raises `UsageError`, `OSError` or the errors of `edit`, and leaves the file unchanged in those cases.
     """
     real = pathlib.Path(os.path.realpath(place))
     folder = disk.DirectoryDisk(real.parent)
-    with _file_lock(real):
+    with _file_lock(real, WAIT_S if wait_s is None else wait_s):
         stored = read(real)
         wanted = edit(stored)
         folder.write(real.name, _render(real, stored, wanted))
@@ -187,13 +216,13 @@ def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 
 
 @contextlib.contextmanager
-def _file_lock(real: pathlib.Path) -> Iterator[None]:
+def _file_lock(real: pathlib.Path, wait_s: float) -> Iterator[None]:
     """Lock the contexts file, creating it if necessary.
 
     Every write replaces the file, so another command may replace it while this function takes the lock. The
     function therefore checks afterwards that the path `real` still refers to the locked file.
     """
-    end = time.monotonic() + WAIT_S
+    end = time.monotonic() + wait_s
     while True:
         is_read_only = real.exists() and not os.access(real, os.W_OK)  # write-protected; replacing it still works
         flags = (os.O_RDONLY if is_read_only else os.O_RDWR) | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -206,7 +235,7 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
             os.close(descriptor)
         if time.monotonic() > end:
             raise errors.InUseError(
-                f"timed out after {WAIT_S:g} s waiting for another command to unlock {real}",
+                f"timed out after {wait_s:g} s waiting for another command to unlock {real}",
                 hint="try again when the other command has finished",
             )
         time.sleep(_POLL_S)

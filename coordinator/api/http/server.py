@@ -42,6 +42,8 @@ MOVED = "Tiercast-Moved-To"
 """The response header that gives the web role's current address to a client that has connected to a former address.
 The client can then update its CLI context.
 """
+SERVERS = "Tiercast-Servers"
+"""The response header that lists the addresses of the web roles that a client may use, separated by commas."""
 LAST_EVENT = "Last-Event-ID"
 LAST_EVENT_CHARACTERS = 64
 FORWARDER = web.AppKey("forwarder", forwarding.Forwarder)
@@ -68,6 +70,10 @@ def _always_ready() -> bool:
     return True
 
 
+def _no_servers() -> str:
+    return ""
+
+
 def application(  # noqa: PLR0913 what the process gives the HTTP side, each by name
     upstream: Upstream,
     clock: effects.Clock,
@@ -77,12 +83,14 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     ready: Callable[[], bool] = _always_ready,
     own: Callable[[], answer_cache.LocalConfig | None] = answer_cache.no_local_config,
     admin: bool = True,
+    servers: Callable[[], str] = _no_servers,
 ) -> web.Application:
     """Create the aiohttp application of a web role.
 
     The callback `ready` returns whether a coordinator is connected. The callback `own` returns the configuration
     that this server has accepted. If `admin` is false, the application serves only the key-value API, the
-    monitoring API and the paths that need no authentication.
+    monitoring API and the paths that need no authentication. The callback `servers` returns the value of the
+    header `SERVERS`.
     """
     allowed = descriptors.raise_limit(connections.CONNECTIONS + limits.LONG_POLLS)
     long_polls = max(allowed - connections.CONNECTIONS, allowed // 2)
@@ -90,7 +98,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     forwarder = forwarding.Forwarder(upstream, clock, answer_cache.ResponseCache(own), long_polls)
     meters.gauge(*metric_catalogue.definition("http_long_polls")).set_function(lambda: forwarder.waiting)
     meters.gauge(*metric_catalogue.definition("http_long_polls_limit")).set_function(lambda: forwarder.capacity)
-    front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients)
+    front = _Handlers(forwarder, random, request_log.RequestRecorder(meters), clients, servers)
     app = web.Application(middlewares=[front.request_middleware], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.CLIENT_CONNECTIONS], app[FORWARDER] = clients, forwarder
     app.on_cleanup.append(clients.finish_closing)
@@ -183,7 +191,9 @@ class _Handlers:
         random: effects.Random,
         observed: request_log.RequestRecorder,
         clients: connections.ClientConnections,
+        servers: Callable[[], str],
     ) -> None:
+        self._servers = servers
         self._upward = upward
         self._random = random
         self._observed = observed
@@ -245,6 +255,8 @@ class _Handlers:
             return _problem(_refine_problem(problem, request, route), request[_ID])
         meaning = responses_headers.response_head(route, answer.data)
         headers = {**meaning.headers, **({answer_cache.AS_OF: answer.as_of} if answer.as_of else {})}
+        if route.permission is not routes.Permission.ANYONE and not answer.as_of and (servers := self._servers()):
+            headers[SERVERS] = servers
         return web.Response(body=answer.data, status=meaning.status, headers=headers, content_type=parameters.JSON)
 
     async def _forward(

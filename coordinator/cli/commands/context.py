@@ -59,7 +59,8 @@ def list_contexts(form: str) -> int:
     console = session.current()
     known = contexts.read(contexts.path(console.environment))
     plain = [
-        {"name": name, "current": name == known.current, "servers": list(item.servers)}
+        {"name": name, "current": name == known.current, "servers": list(item.own_servers)}
+        | ({"learned": list(item.learned_servers)} if item.learned_servers else {})
         for name, item in sorted(known.contexts.items())
     ]
     structured = printing.format_structured(form, msgspec.json.encode(plain))
@@ -69,11 +70,16 @@ def list_contexts(form: str) -> int:
         console.say("\n".join(sorted(known.contexts)))
     else:
         rows = [
-            ("*" if name == known.current else " ", name, ", ".join(item.servers))
+            ("*" if name == known.current else " ", name, _format_servers(item))
             for name, item in sorted(known.contexts.items())
         ]
         console.say_coloured(printing.table((" ", "NAME", "SERVERS"), rows))
     return exits.Exit.OK
+
+
+def _format_servers(known: contexts.Context) -> str:
+    learned = f" (learned: {', '.join(known.learned_servers)})" if known.learned_servers else ""
+    return ", ".join(known.own_servers) + learned
 
 
 @context.command("use")

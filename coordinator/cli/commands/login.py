@@ -180,7 +180,7 @@ def _store_token(console: session.Session, name: str, token: str) -> None:
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
         context = known.contexts[name] if name in known.contexts and not elsewhere else system_context
-        token_held = msgspec.structs.replace(context, token=token)
+        token_held = contexts.Context(context.server, context.ca, token)
         return contexts.Contexts(known.current or name, {**known.contexts, name: token_held})
 
     try:

@@ -56,7 +56,7 @@ def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context)
     if not isinstance(issued.certificate_pem, str) or not isinstance(issued.ca_pem, str):
         raise errors.ProtocolError("the coordinator's response contains no certificate")
     files = disk.DirectoryDisk(folder.absolute())
-    contexts.write_context(folder / CONTEXTS, issued.name, system.servers, system.ca.encode(), issued.token)
+    contexts.write_context(folder / CONTEXTS, issued.name, system.entries, system.ca.encode(), issued.token)
     files.write(CA, issued.ca_pem.encode())
     files.write(CERTIFICATE, issued.certificate_pem.encode())
 

@@ -17,9 +17,10 @@ from aiohttp import web
 
 from coordinator import errors, role
 from coordinator.api.http import answer_cache, server
-from coordinator.config import core_params
+from coordinator.config import admin_access, core_params
 from coordinator.hop import former_addresses, mic_client
 from coordinator.host import compatibility, logs, metrics, settings, ticks
+from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
@@ -57,6 +58,8 @@ class WsRole:
         self._listeners = listener_health.ListenerHealth(
             {connection_errors.Listener.HTTP, connection_errors.Listener.UNKNOWN}
         )
+        self._announced = ""
+        """The addresses of the web roles that clients may use."""
         self._renewal_trigger = anyio.Event()
         """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
@@ -74,6 +77,7 @@ class WsRole:
         me = self._local_state.subscriber_identity(messages.ChildKind.WS, context)
         self._link = link = mic_client.Upstream(me, self._local_state.content, self._local_state.driver_env(context))
         link.start(server_state.coordinator_addresses(self._local_state, context.view().body))
+        self._announce(context.view().body)
         self._certificate = ws_certificate.CertificateManager(context, self._local_state, link)
         pair = self._certificate.load_saved() or self._certificate.issue_locally()
         if pair is not None:
@@ -84,6 +88,14 @@ class WsRole:
         context.background(self._keep_certificate_current)
         layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(functools.partial(credentials.watch, self._local_state, layout, self._on_credentials))
+
+    def _announce(self, body: bytes) -> None:
+        """Take the addresses of the web roles from a document."""
+        assert self._link is not None
+        context = self._context
+        expanded = site_reader.read(body, context.server) if body else None
+        self._announced = "" if expanded is None else ",".join(admin_access.announced_urls(expanded, context.role))
+        self._link.has_alternative = "," in self._announced
 
     def _on_credentials(self, current: credentials.Credentials) -> None:
         assert self._link is not None
@@ -102,6 +114,7 @@ class WsRole:
             ready=lambda: link.is_connected,
             own=self._local_config,
             admin=self._params.admin or _on_master_site(context),
+            servers=lambda: self._announced,
         )
         app.on_response_prepare.append(self._add_moved_header)
         app.on_response_prepare.append(self._add_compatibility_header)
@@ -214,6 +227,7 @@ class WsRole:
     async def configured(self, view: role.View) -> None:
         if self._link is not None:
             self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
+            self._announce(view.body)
         if self._former is not None:
             await self._former.follow(runtime_former_addresses.from_document(self._context, view.body))
 
