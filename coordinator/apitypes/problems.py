@@ -48,6 +48,10 @@ within 14 days.
 """
 BACKUP = "backup"
 """Warning: The last backup is older than two days, or there is none."""
+REDUNDANCY = "redundancy"
+"""Warning: There are several coordinators, but only one web role, or only some of them have an `etcd_port`. `lines`
+has the YAML to merge into the document.
+"""
 RECEIVER = "receiver"
 """Warning: The last notification to a receiver was not delivered."""
 STORE = "store"
@@ -84,6 +88,8 @@ class OpenProblem(msgspec.Struct, frozen=True):
     """The status code of a role, such as `crash_loop`."""
     applications: tuple[str, ...] = ()
     """The application of the role, job, standby group or release. Only a joint release has several."""
+    lines: str = ""
+    """The YAML that solves the problem if it is merged into the document, or an empty string."""
 
 
 class TestReceiver(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -35,8 +35,13 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
     return [
         *printing.colour_column(console, printing.table(head, rows), 0),
         *([f"{more}; see `{hint}`"] if more else ()),
+        *(line for one in shown if one.lines for line in _format_lines(one.lines)),
         "",
     ]
+
+
+def _format_lines(lines: str) -> list[str]:
+    return ["merge these lines into the document:", *(f"    {line}" for line in session.clean(lines).split("\n"))]
 
 
 def notes(view: base.StatusView) -> Iterator[str]:

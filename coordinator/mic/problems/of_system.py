@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
-from coordinator.mic.config import reverts
+from coordinator.mic.config import redundancy_warnings, reverts
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import deferrals, of_sites, outbox
@@ -34,6 +34,7 @@ def find_problems(ctx: context.RequestContext, store: port.StoreStatus | None) -
         yield from () if record.is_replaced else _of_rollout(record)
     yield from map(_of_revert, reverts.unsettled_reverts(ctx))
     yield from urgent_fixes.open_problems(ctx)
+    yield from redundancy_warnings.open_problems(ctx)
     if (until := _validity(ctx.deps.authority.ca_pem)[1]) < wall + of_sites.CERTIFICATE_S:
         yield _Problem(
             problems.CERTIFICATE,

@@ -12,6 +12,7 @@ from coordinator.mic.config import (
     document_source,
     known_versions,
     receiver_warnings,
+    redundancy_warnings,
     renames,
     reverts,
     secret_pins,
@@ -205,6 +206,8 @@ async def _add_context_warnings(
             *await receiver_warnings.for_document(ctx, document.document),
         )
     warnings += tuple(transition.RuleWarning(renames.RULE, staged_renames.warning(one)) for one in stopped_renames)
+    if not (change.is_rollback or change.application):
+        warnings += tuple(await redundancy_warnings.for_document(document))
     if change_plan.verdict != "unchanged":
         warnings += tuple(await reverts.repeated_failure_warnings(ctx, document))
     warnings += (

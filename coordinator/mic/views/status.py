@@ -15,7 +15,7 @@ from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
-from coordinator.mic.config import compatibility_mode, revision_traces
+from coordinator.mic.config import compatibility_mode, redundancy_warnings, revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
@@ -308,6 +308,7 @@ async def status(
     coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
     """
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
+    await redundancy_warnings.refresh(ctx.root)
     ctx = tracks.context_for_application(ctx, request.application)
     sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
