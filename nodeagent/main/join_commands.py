@@ -66,6 +66,7 @@ def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
 )
 @click.option("--timeout", default="2m", show_default=True, help="How long to keep retrying if no server responds.")
 @click.option("--any-clock", is_flag=True, help="Join even if this machine's clock is wrong.")
+@click.option("--now", is_flag=True, help="Also install and start the systemd service.")
 @click.option("--quiet", is_flag=True, help="Do not print the command that starts the server.")
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
@@ -83,6 +84,7 @@ def join(  # noqa: PLR0913 one parameter per option
     local_address: str | None,
     directory: str | None,
     proxy: str | None = None,
+    now: bool = False,
 ) -> None:
     """Join this machine to a system as a server. LINE is a join token from `tiercast token create`; pass `-` to
     read it from standard input.
@@ -90,6 +92,8 @@ def join(  # noqa: PLR0913 one parameter per option
     If the command is interrupted, run it again with the same token. The token's secret is never sent over the
     network.
     """
+    if now and local_address:
+        raise errors.UsageError("--now cannot be combined with --local-address, which the service does not use")
     if line == STDIN:
         (line,) = secret_input.read_stdin(sys.stdin.buffer, new=True)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
@@ -117,13 +121,28 @@ def join(  # noqa: PLR0913 one parameter per option
         click.echo(f"joined  {joined.name}  id {joined.server_id}  {joined.state}")
     if joined.again:
         _print("  this server had already joined with this token")
-    if not quiet:
+    if now:
+        _start_service(layout)
+    elif not quiet:
         _print("next:")
         _print(f"  tiercast server run --dir {layout.quoted_root}")
     if joined.name.endswith(joined.server_id) and joined.name != joined.server_id:
         _print(
             f"  the server has no name yet; as an administrator, run: tiercast server accept {joined.server_id} NAME"
         )
+
+
+def _start_service(layout: settings.ServerDirectoryLayout) -> None:
+    from nodeagent.main import install_service, service_commands, systemd_unit  # noqa: PLC0415 as above
+
+    wanted = install_service.InstallOptions(layout, systemd_unit.name(service_commands.UNIT), now=True)
+    try:
+        for line in install_service.install(install_service.MACHINE, wanted, None):
+            _print(line)
+    except errors.TiercastError:
+        _print("the server has joined, but its service was not started; to start the server, run:")
+        _print(f"  tiercast server run --dir {layout.quoted_root}")
+        raise
 
 
 def _print(text: str) -> None:

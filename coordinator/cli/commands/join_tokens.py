@@ -16,7 +16,7 @@ from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import findings
 from coordinator.host import command_group, yes_option
-from coordinator.support import backlog
+from coordinator.support import backlog, name_lists
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
@@ -36,6 +36,7 @@ def token() -> None:
 @token.command(
     epilog=options.examples(
         "tiercast token create --server n1 --install",
+        "tiercast token create --server c2,c3",
         "tiercast token create --site north --install",
         "tiercast token create --server n1 --install --file n1.pyz",
         "tiercast token create --ttl 10m --at 10.2.0.21:7402",
@@ -44,11 +45,10 @@ def token() -> None:
 @options.selector_option(
     "--server",
     "name",
-    single=True,
     metavar="NAME",
     help=(
-        "Give the new server this name. If you omit this option, the server joins without a name and waits until you "
-        "name it with `tiercast server accept`."
+        "Give the new server this name. Several names create one token each. If you omit this option, the server "
+        "joins without a name and waits until you name it with `tiercast server accept`."
     ),
 )
 @options.selector_option(
@@ -67,8 +67,8 @@ def token() -> None:
     type=click.Path(path_type=pathlib.Path),
     default=None,
     help=(
-        "With --install, write a file for a machine that cannot reach the system. With --site, write one file per "
-        "server into this directory."
+        "With --install, write a file for a machine that cannot reach the system. For several servers, write one "
+        "file per server into this directory."
     ),
 )
 @click.option(
@@ -105,13 +105,17 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     if file is not None and not (install and (name or site)):
         raise errors.UsageError("--file needs --install, and --server or --site")
     client = console.client()
-    if install and name:
-        _warn_if_unlisted(console, client, name)
-    wanted = _servers_to_install(client, site, install=install) if site else [name]
+    given_names = name_lists.split(name)
+    is_several = bool(site) or len(given_names) > 1
+    for one in given_names if install else ():
+        _warn_if_unlisted(console, client, one)
+    wanted = _servers_to_install(client, site, install=install) if site else given_names or [""]
     if file is not None:
         from coordinator.cli.commands import install_file  # noqa: PLC0415 only this option needs the code for artifacts
 
-        return install_file.write(console, client, {one: file / f"{one}.pyz" if site else file for one in wanted}, form)
+        return install_file.write(
+            console, client, {one: file / f"{one}.pyz" if is_several else file for one in wanted}, form
+        )
     is_default = click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
     ttl_s = INSTALL_TTL_S if install and is_default else given["ttl"]
     bodies = (
@@ -127,14 +131,14 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     if form in {"json", "yaml"}:
         items = [{**msgspec.to_builtins(one), "command": command} for one, command in zip(made, commands, strict=True)]
         console.say(
-            printing.format_structured(form, msgspec.json.encode({"tokens": items} if site else items[0])) or ""
+            printing.format_structured(form, msgspec.json.encode({"tokens": items} if is_several else items[0])) or ""
         )
         return exits.Exit.OK
     for created, command in zip(made, commands, strict=True):
         if form != "name":
             machine = (
                 f"{'as root ' if install else ''}on "
-                f"{created.server if created.server and (site or install) else 'the new machine'}"
+                f"{created.server if created.server and (is_several or install) else 'the new machine'}"
             )
             console.message(
                 f"run this {machine} before {printing.format_time(created.expires)} (the token works "

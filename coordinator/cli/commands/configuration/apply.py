@@ -36,10 +36,16 @@ _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--
         "tiercast apply system.yaml --stages 1,10%,rest --auto-revert",
         "tiercast apply --app signs signs.yaml",
         "tiercast apply change.plan --yes --wait all",
+        "tiercast apply --add-coordinators c2=10.1.0.12,c3=10.1.0.13",
     ),
 )
 @click.argument("source", nargs=-1, metavar="FILES..., PLAN or ID")
 @options.selector_option("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
+@options.selector_option(
+    "--add-coordinators",
+    metavar="NAME=ADDRESS,...",
+    help="Instead of giving a document, add a coordinator and a web role on each of these servers, which have joined.",
+)
 @options.application("Take only this application's section from the document, and release only that.")
 @prepared.options
 @rollout_options.given
@@ -66,6 +72,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
+    coordinators = _pop_coordinators(given, has_document=bool(source or draft or any(modes.values())))
     prepared.check_options(**modes, source=bool(source or draft))
     rollout = rollout_options.pop_request_fields(given, runs=not (modes["prepare"] or modes["withdrawn"]))
     choice = msgspec.convert(given, review.ChangeOptions)
@@ -74,11 +81,16 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         return prepared.withdraw(console, choice.form, yes=choice.yes, dry_run=choice.dry_run)
     client = console.client()
     source = (str(prepared.revision_number(client)),) if modes["prepared"] else source
-    saved = None if draft else plan_file.read(source)
-    document_source = saved.source if saved else sources.from_arguments(source, draft)
+    saved = None if draft or coordinators else plan_file.read(source)
+    if coordinators:
+        document_source, choice = _add_coordinators(client, coordinators, choice)
+    else:
+        document_source = saved.source if saved else sources.from_arguments(source, draft)
     review.require_terminal_or_yes(console, choice)
     reviewed, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
-    plan_command = "" if saved else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
+    plan_command = (
+        "" if saved or coordinators else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
+    )
     if saved is not None:
         reviewed = saved.to_plan
         plan_file.check_applicable(saved, choice.if_revision, prepares=modes["prepare"])
@@ -111,6 +123,24 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     if modes["prepare"]:
         return sender.prepare(request, document_source)
     return sender.execute(f"{api_client.CFG}/apply", request, document_source)
+
+
+def _pop_coordinators(given: dict[str, Any], *, has_document: bool) -> str:
+    coordinators: str = given.pop("add_coordinators", "")
+    if coordinators and (has_document or given["application"]):
+        raise errors.UsageError("--add-coordinators cannot be combined with a document, --app or a prepared revision")
+    return coordinators
+
+
+def _add_coordinators(
+    client: api_client.Client, wanted: str, choice: review.ChangeOptions
+) -> tuple[sources.DocumentRef, review.ChangeOptions]:
+    """Return the document with more coordinators, and options that apply it only to the revision that it extends."""
+    from coordinator.cli.commands.configuration import new_coordinators  # noqa: PLC0415 loads the document's model
+
+    review.require_terminal_or_yes(session.current(), choice)
+    document_source, revision = new_coordinators.build(session.current(), client, wanted)
+    return document_source, msgspec.structs.replace(choice, if_revision=choice.if_revision or revision)
 
 
 @click.command(

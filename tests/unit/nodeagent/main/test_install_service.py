@@ -10,10 +10,12 @@ import shlex
 import shutil
 
 import pytest
+from click import testing
 
 from coordinator import errors
 from coordinator.host import lock, settings
-from nodeagent.main import install_service, systemd_unit
+from coordinator.trust import authority, join_lines
+from nodeagent.main import install_service, join_commands, join_server, systemd_unit
 
 CALLED = """#!/bin/sh
 echo "$*" >> {log}
@@ -90,6 +92,22 @@ def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world
     assert "%N-programs.service" in unit["Unit"]["After"]
     programs = read((world.machine.units / "tiercast-programs.service").read_text(encoding="utf-8"))["Service"]
     assert (programs["Delegate"], programs["KillMode"]) == ("yes", "process")
+
+
+def test_a_join_with_now_starts_the_service(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(install_service, "MACHINE", world.machine)
+    monkeypatch.setattr(os, "umask", lambda mask: mask)
+    monkeypatch.setattr(join_server, "join", lambda *_: join_server.JoinResult("id", "c2", "parked"))
+    ca = authority.create_authority("cluster", 0.0)
+    token = join_lines.issue_token(ca.ca_pem, ca.ca_key_pem, "cluster", "0" * 2 * join_lines.ID_BYTES)
+    words = [token.text, "--at", "127.0.0.1:7401", "--dir", str(world.layout.root), "--now"]
+    assert testing.CliRunner().invoke(join_commands.join, words).exit_code == 0
+    assert world.called()[-1] == "restart tiercast.service"
+
+    world.machine.booted.rmdir()
+    result = testing.CliRunner().invoke(join_commands.join, words)
+    assert isinstance(result.exception, errors.NotFoundError)
+    assert f"tiercast server run --dir {world.layout.root}" in result.output
 
 
 def test_what_was_installed_is_removed_and_data_stays(world: World) -> None:

@@ -1,0 +1,106 @@
+"""Builds the document for `tiercast apply --add-coordinators`.
+
+The option never replaces a document that a user has written, because that user's next apply would undo the change.
+"""
+
+import textwrap
+import urllib.parse
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.apitypes import base
+from coordinator.cli import session, sources
+from coordinator.cli.output import document_text
+from coordinator.client import api_client
+from coordinator.config import core_params, document_pair, equivalence, expansion, model, redundancy, topology
+from coordinator.config.reading import section_index
+from coordinator.support import endpoints, name_lists
+
+FILE = "system.yaml"
+CONNECT_S, POLL_S = 30.0, 0.5  # a server that has just been started connects within seconds
+_EXAMPLE = "--add-coordinators c2=10.1.0.12,c3=10.1.0.13"
+
+
+def build(console: session.Session, client: api_client.Client, wanted: str) -> tuple[sources.DocumentRef, int]:
+    """Return the active document with the coordinators in `wanted` and their web roles, and the active revision."""
+    active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
+    assert active.revision is not None, "one is active"
+    revision = active.revision.version.revision
+    basis = client.call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
+    document = model.decode(basis.document.encode())
+    addresses = _parse(wanted, document)
+    target = redundancy.with_coordinators(document, addresses)
+    _check_count(target)
+    files = (sources.File(FILE, document_text.yaml_text(target)),)
+    is_generated = [file.name for file in active.files] == [f"revision-{revision}.json"]
+    if not is_generated and [file.text for file in active.files] != [document_text.yaml_text(document)]:
+        if target != document:
+            raise _written_document_error(document, target, active)
+        files = tuple(sources.File(file.name, file.text) for file in active.files)
+    for server in addresses:
+        _wait_until_connected(console, client, server)
+    return sources.DocumentRef(files=files), revision
+
+
+def _parse(wanted: str, document: model.Document) -> Mapping[names.ServerName, str]:
+    result: dict[names.ServerName, str] = {}
+    master = document_pair.master_site(expansion.expand(document))
+    for entry in name_lists.split(wanted):
+        word, _, address = entry.partition("=")
+        name = names.ServerName(word)
+        known = topology.placement_of(document, name)
+        if not name or name in result or not (endpoints.is_address(address) or (known and not address)):
+            raise errors.UsageError(
+                f"{entry[:80]!r} must have the form NAME=ADDRESS, with a server's name and its IP address",
+                hint=f"give each server once, as in {_EXAMPLE}",
+            )
+        if known and known.site != master:
+            raise errors.UsageError(f"{name} is on the site {known.site}, but a coordinator must be on {master}")
+        if known and address not in {"", known.control_address}:
+            raise errors.UsageError(f"{name} has the address {known.control_address} in the document, not {address}")
+        result[name] = address
+    return result
+
+
+def _check_count(target: model.Document) -> None:
+    count = len(topology.roles_of_type(expansion.expand(target), core_params.MIC))
+    if count not in {1, 3, 5}:
+        raise errors.UsageError(
+            f"the system would have {count} coordinators, but must have 1, 3 or 5",
+            hint=f"add two servers at a time, as in {_EXAMPLE}",
+        )
+
+
+def _written_document_error(document: model.Document, target: model.Document, active: base.Shown) -> Exception:
+    files = tuple((file.name, file.text) for file in active.files)
+    is_source = equivalence.is_source(text for _, text in files)
+    source = section_index.content(files) if is_source else msgspec.to_builtins(document)
+    lines = textwrap.indent(redundancy.format_additions(document, target, source), "    ")
+    return errors.RefusedError(
+        "the active document was written by hand, so its next apply would remove the new coordinators",
+        hint=f"merge these lines into your document and apply it, or use `tiercast edit`:\n{lines}",
+    )
+
+
+def _wait_until_connected(console: session.Session, client: api_client.Client, server: str) -> None:
+    """Raise `NotFoundError` if a server has not joined, and `ConflictError` if it does not connect."""
+    ask = api_client.Ask(path=f"{api_client.CFG}/servers/{urllib.parse.quote(server, safe='')}")
+    deadline = console.clock.monotonic() + CONNECT_S
+    try:
+        while not client.call(ask).as_(base.Described).server.linked:
+            if console.clock.monotonic() > deadline:
+                raise errors.ConflictError(
+                    f"the server {server} is not connected",
+                    hint=f"start it with `tiercast server install --now` or `tiercast server run` on {server}",
+                )
+            console.progress(f"waiting for {server} to connect")
+            console.sleep(POLL_S)
+    except api_client.ProblemError as error:
+        if error.problem.code != errors.NotFoundError.code:
+            raise
+        raise errors.NotFoundError(
+            f"no server named {server[:64]!r} has joined",
+            hint="run `tiercast servers` to see the names, or `tiercast token create --server NAME` to add a server",
+        ) from None

@@ -1,0 +1,77 @@
+"""The commands that turn one server into a cluster."""
+
+import msgspec
+import pytest
+import yaml
+
+from coordinator.apitypes import base
+from coordinator.config import model
+from tests.support import fake_mic, mic_world, terminal
+
+Verb = base.Verb
+NEW = "c2=10.1.0.12,c3=10.1.0.13"
+REVISION = fake_mic.REVISION.version.revision
+
+
+@pytest.fixture
+def cli(tmp_path):
+    cli, body = terminal.Terminal(tmp_path), model.canonical(mic_world.basic()).decode()
+    cli.system.answers[Verb.BASIS] = base.Basis(body)
+    cli.system.answers[Verb.SHOW] = base.Shown(fake_mic.REVISION, (base.File(f"revision-{REVISION}.json", body),))
+    return cli
+
+
+def applied(cli):
+    return [request for verb, request in cli.system.requests if verb == Verb.APPLY]
+
+
+def test_each_new_server_gets_a_coordinator_and_a_web_role_once_it_is_connected(cli):
+    offline = msgspec.structs.replace(fake_mic.DESCRIBED.server, linked=False)
+    cli.system.answers[Verb.DESCRIBE] = [
+        msgspec.structs.replace(fake_mic.DESCRIBED, server=offline),
+        fake_mic.DESCRIBED,
+    ]
+    assert cli.run("apply", "--add-coordinators", NEW, "--yes").exit == 0
+    (request,) = applied(cli)
+    assert request.if_revision == REVISION
+    placed = yaml.safe_load(request.source.files[0].text)["structure"]["central"]
+    assert (placed["c2"], placed["c3"]) == (["mic2", "ws2"], ["mic3", "ws3"])
+    assert [verb for verb, _ in cli.system.requests].count(Verb.DESCRIBE) == 3
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["c2=10.1.0.12"],
+        ["c2,c3"],
+        ["c2=host,c3=10.1.0.13"],
+        ["c2=10.1.0.12,c2=10.1.0.13"],
+        [f"c1=10.1.0.99,{NEW}"],
+        [NEW, "system.yaml"],
+        [NEW, "--app", "shop"],
+    ],
+)
+def test_bad_input_changes_nothing(cli, words):
+    assert cli.run("apply", "--yes", "--add-coordinators", *words).exit == 64
+    assert applied(cli) == []
+
+
+def test_a_server_that_has_not_joined_changes_nothing(cli):
+    cli.system.answers[Verb.DESCRIBE] = base.Problem("not_found", "no such server")
+    done = cli.run("apply", "--add-coordinators", NEW, "--yes")
+    assert done.exit != 0
+    assert "tiercast token create" in done.stderr
+    assert applied(cli) == []
+
+
+def test_a_written_document_is_kept_and_the_lines_are_printed(cli):
+    cli.system.answers[Verb.SHOW] = base.Shown(fake_mic.REVISION, (base.File("mine.yaml", "schema: tiercast/2\n"),))
+    done = cli.run("apply", "--add-coordinators", NEW, "--yes")
+    assert done.exit != 0
+    assert done.stderr.count("roles: [coordinator, web]") == 3
+    assert applied(cli) == []
+
+
+def test_one_command_creates_the_join_tokens_of_several_servers(cli):
+    assert len(cli.run("token", "create", "--server", "c2,c3", "-o", "json").json()["tokens"]) == 2
+    assert [request.server for _, request in cli.system.requests] == ["c2", "c3"]
