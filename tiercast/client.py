@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Generator, Sequence
 
 from coordinator.apitypes import base, kv
-from coordinator.client import address_book, selection
+from coordinator.client import known_addresses, selection
 from coordinator.client.portable import closable, runtimes
 from coordinator.support import service_messages
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
@@ -223,5 +223,5 @@ class Client:
 
     def _add_address(self, url: str) -> None:
         """Add a new address of the API, because a migration that moves the API may remove the old addresses."""
-        self._system = address_book.with_moved(self._system, url, self._api.announced)
+        self._system = known_addresses.with_moved(self._system, url, self._api.announced)
         self._api = transport.create(self._system, self._retry_s)

@@ -131,21 +131,24 @@ class Channel:
                 return None
             await runtime.sleep(min(pause_s, left_s))
             pause_s = min(1.5 * pause_s, 0.1)
-        if time.monotonic() >= self._refresh_at:
-            self._start_refresh()
+        self.refresh_if_due()
         return connection
 
     def _plan_refresh(self, refreshes: int) -> None:
         self._refreshes = refreshes
         self._refresh_at = time.monotonic() + backoff.delay_s(refreshes, REFRESH_S, REFRESH_MAX_S)
 
-    def _start_refresh(self) -> None:
-        """Send an HTTPS request in a thread, because only a web role announces the addresses of the web roles. They
-        change most often just after a new coordinator has taken over.
+    def refresh_if_due(self) -> float:
+        """Keep the addresses of the web roles current, and return the seconds until the next call is due.
+
+        Only a web role announces them, so a thread sends an HTTPS request. They change most often just after a new
+        coordinator has taken over.
         """
-        self._plan_refresh(self._refreshes + 1)
-        with contextlib.suppress(RuntimeError):  # as in `_start_attempt`
-            threading.Thread(target=self._refresh, name="tiercast refresh", daemon=True).start()
+        if time.monotonic() >= self._refresh_at:
+            self._plan_refresh(self._refreshes + 1)
+            with contextlib.suppress(RuntimeError):  # as in `_start_attempt`
+                threading.Thread(target=self._refresh, name="tiercast refresh", daemon=True).start()
+        return max(0.0, self._refresh_at - time.monotonic())
 
     def _refresh(self) -> None:
         with contextlib.suppress(errors.TiercastError):
@@ -234,7 +237,7 @@ class Channel:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
             endpoints = ()  # an older system, or an error that the caller's own request will report
-        if self._is_active:
+        if self._is_active and self._client.addresses.announced:
             self._plan_refresh(0)
         usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]
         self._endpoints = tuple(one for one in usable if one.active == self._is_active)

@@ -44,8 +44,8 @@ class Watch:
                 return changes
 
     async def advance(self, api: transport.Transport, wait_s: float = math.inf) -> operations.Changes | None:
-        """Wait for one batch, which is empty after a long poll without changes, or if a stream is silent for `wait_s`
-        seconds. Return None if the watch has been interrupted and will resume.
+        """Wait for one batch, which is empty after a long poll without changes, or if a stream is silent for at most
+        `wait_s` seconds. Return None if the watch has been interrupted and will resume.
         """
         try:
             changes = await self._receive(api, wait_s)
@@ -70,7 +70,7 @@ class Watch:
                 if is_allowed and self._stream is None:
                     await self._open_stream(api, api.channel)
                 if is_allowed and self._stream is not None:
-                    return await self._read_stream(api, *self._stream, wait_s)
+                    return await self._read_stream(api, *self._stream, min(wait_s, api.channel.refresh_if_due()))
         self.close()
         changes = await operations.poll(
             api, self._key, prefix=self._prefix, revision=self._revision, previous=self._previous

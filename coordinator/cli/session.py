@@ -19,7 +19,7 @@ import msgspec
 
 from coordinator import effects, errors, role
 from coordinator.cli import line_breaks
-from coordinator.client import address_book, api_client, selection
+from coordinator.client import api_client, known_addresses, selection
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts, durations, settings
 from coordinator.support import redaction
@@ -257,7 +257,7 @@ class Session:
             context = known.contexts.get(name)
             if context is None or url in context.own_servers:
                 return known
-            updated = address_book.with_moved(context, url, self.announced)
+            updated = known_addresses.with_moved(context, url, self.announced)
             return contexts.Contexts(known.current, {**known.contexts, name: updated})
 
         try:

@@ -1,7 +1,7 @@
 """An HTTPS client for the API. The client uses only the standard library, so that a command starts in milliseconds.
 
 - The client trusts only the context's CA, also at the addresses that it has learned.
-- The client tries the addresses in the order of its `address_book`, and moves on to the next address if a server cannot
+- The client tries the addresses in the order of its `known_addresses`, and moves on to the next address if a server cannot
   reach a coordinator.
 - If a request for a change gets no response, the client never sends it to another server automatically, because the
   change may already have been made. The caller may repeat the request with the same idempotency key.
@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import effects, errors, limits
-from coordinator.client import address_book, api_client, connections, http_messages, retry
+from coordinator.client import api_client, connections, http_messages, known_addresses, retry
 from coordinator.client.portable import runtimes
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts
@@ -56,7 +56,7 @@ class HttpsClient:
         self._pool = connections.Pool(idle_s)
         self._clock, self._sleep = clock, sleep
         self._environment = environment
-        self.addresses = address_book.AddressBook(context, clock)
+        self.addresses = known_addresses.KnownAddresses(context, clock)
         self._token = _validate_token(context.token)
         self.tls = _pinned_context(context.ca)
         self.place = context.servers[0]
@@ -422,7 +422,7 @@ def find_verified_server(servers: Sequence[str], ca: str) -> str:
     )
 
 
-parse_address = address_book.parse
+parse_address = known_addresses.parse
 
 
 def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:

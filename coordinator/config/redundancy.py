@@ -119,7 +119,7 @@ class _Additions:
             yield from (one for one in roles if not is_placed or one not in old)
 
     def _is_placed_by_source(self, one: expansion.PlacedRole) -> bool:
-        listed = (*_at(self._source, "structure", self._site).get(one.server, ()), *self._listed(one))
+        listed = (*_at(self._source, "structure", self._site).get(str(one.server), ()), *self._listed(one))
         selecting = (
             name
             for roles in (_at(self._source, "roles"), _at(self._written_site, "roles"))

@@ -9,12 +9,14 @@ import anyio.to_thread
 import pytest
 
 from coordinator import errors
+from coordinator.api import openapi
 from coordinator.api.http import server
 from coordinator.apitypes import base
-from coordinator.client import address_book, api_client, https, selection
+from coordinator.client import api_client, https, known_addresses, selection
 from coordinator.host import clock, contexts, metrics
 from coordinator.trust import authority, certificates, tls
-from tests.support import fake_mic, terminal
+from tests.support import conditions, fake_mic, terminal
+from tiercast import direct
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -67,7 +69,8 @@ class Cluster:
 
 
 @pytest.fixture
-async def three(tmp_path):
+async def three(tmp_path, monkeypatch):
+    monkeypatch.setattr(openapi, "document", dict)  # most of the time that a web role needs to start
     async with contextlib.AsyncExitStack() as stack:
         cluster = Cluster(tmp_path / "contexts.yaml", stack)
         cluster.announced = [await cluster.add() for _ in range(3)]
@@ -123,7 +126,7 @@ async def test_a_web_role_without_a_coordinator_is_tried_last_until_it_is_due_ag
     assert [await responder(client, LOGOUT) for _ in range(3)] == [b.url] * 3
     assert len(a.mic.calls) == 2
     a.mic.answers = dict(fake_mic.GOOD)
-    cluster.clock.now += address_book.RETURN_S + 1
+    cluster.clock.now += known_addresses.RETURN_S + 1
     assert await responder(client) == a.url
 
 
@@ -131,9 +134,20 @@ async def test_a_stream_leaves_a_web_role_without_a_coordinator(three):
     cluster, a, b, _ = three
     cluster.set_context(a, b)
     a.lose_coordinator()
-    with contextlib.closing(cluster.client().follow(api_client.Ask(path=f"{api_client.CFG}/events"))) as lines:
-        await anyio.to_thread.run_sync(next, lines)
-    assert b.mic.calls
+    b.mic.answers[base.Verb.EVENTS] = base.Problem("unauthenticated", "no")
+    with pytest.raises(api_client.ProblemError) as raised:
+        await anyio.to_thread.run_sync(list, cluster.client().follow(api_client.Ask(path=f"{api_client.CFG}/events")))
+    assert raised.value.problem.code == "unauthenticated"
+
+
+async def test_a_client_that_only_uses_its_direct_connection_keeps_the_addresses_current(three, monkeypatch):
+    cluster, _, b, c = three
+    monkeypatch.setattr(direct, "REFRESH_S", 0.0)
+    channel = direct.Channel(cluster.context, cluster.client())
+    await anyio.to_thread.run_sync(channel._discover)
+    cluster.announced = [c, b]
+    channel.refresh_if_due()
+    await conditions.eventually(lambda: cluster.context.learned_servers == (c.url, b.url), "the addresses are saved")
 
 
 async def test_a_change_that_may_have_been_made_is_not_sent_to_another_address(three):
@@ -207,5 +221,5 @@ async def test_an_idle_client_finds_the_addresses_that_another_one_has_saved(thr
 
 @pytest.mark.parametrize(("first", "expected"), [("old", ["new", "old"]), ("proxy", ["proxy", "new"])])
 def test_a_moved_api_comes_first_only_before_the_address_of_a_web_role(first, expected):
-    moved = address_book.with_moved(contexts.Context(f"https://{first}"), "https://new", "https://old:8443")
+    moved = known_addresses.with_moved(contexts.Context(f"https://{first}"), "https://new", "https://old:8443")
     assert moved.servers == tuple(f"https://{host}" for host in expected)

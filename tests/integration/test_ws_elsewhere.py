@@ -257,3 +257,16 @@ def test_the_coordinator_certifies_only_the_addresses_of_the_document(
             assert (await get(c1, token, STATUS)) == 200
 
     anyio.run(main)
+
+
+def test_a_web_role_that_has_long_been_cut_off_does_not_delay_a_client_with_another_address(tmp_path, monkeypatch):
+    monkeypatch.setattr("coordinator.hop.mic_client.LINK_WAIT_S", 3600.0)
+    monkeypatch.setattr("coordinator.hop.mic_client.CUT_OFF_S", 0.0)
+
+    async def main() -> None:
+        async with mic_roles.first_server(tmp_path) as (c1, token):
+            monkeypatch.setattr(ws.admin_access, "announced_urls", lambda *_: ("https://a", "https://b"))
+            async with c1.running("ws1", ws.WsRole(), core_params.WsParams()):
+                assert await get(c1, token, "/api/admin/v1/whoami") == 503
+
+    anyio.run(main)

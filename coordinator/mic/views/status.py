@@ -297,6 +297,15 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
 # --- the whole system -----------------------------------------------------------------------------------------------
 
 
+def _select_sites(
+    ctx: context.RequestContext, request: base.Status, only: frozenset[names.SiteName] | None
+) -> tuple[dict[names.SiteName, list[names.ServerId]], list[str]]:
+    """Return the servers of each visible site, and the requested sites."""
+    sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
+    _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
+    return sites, wanted
+
+
 async def status(
     ctx: context.RequestContext,
     _caller: context.Caller,
@@ -310,8 +319,7 @@ async def status(
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     await redundancy_warnings.refresh(ctx.root)
     ctx = tracks.context_for_application(ctx, request.application)
-    sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
-    _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
+    sites, wanted = _select_sites(ctx, request, only)
     entry, record = ctx.state.rollouts.get(ctx.state.rollout), ctx.root.state.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))

@@ -103,17 +103,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         )
         if not review.confirm_plan(console, reviewed, choice, verb, plan_command):
             return exits.Exit.OK
-    request = {
-        "source": document_source,
-        "if_revision": choice.if_revision or (reviewed.base.revision if reviewed else 0),
-        "if_generation": reviewed.base.generation if reviewed and not choice.if_revision else 0,
-        "if_digest": saved.digest if saved else "",
-        "if_base_digest": saved.base_digest if saved else "",
-        "message": choice.message,
-        "dry_run": choice.dry_run,
-        "allow_removals": choice.removal_limit,
-        **rollout,
-    }
+    request = _request_fields(document_source, choice, reviewed, saved) | rollout
     if not modes["prepare"]:
         request |= in_steps.migration_request_fields(reviewed, choice.step, choice.strand)
     if saved is not None and saved.verdict == plan_file.STEPS:
@@ -123,6 +113,24 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     if modes["prepare"]:
         return sender.prepare(request, document_source)
     return sender.execute(f"{api_client.CFG}/apply", request, document_source)
+
+
+def _request_fields(
+    source: sources.DocumentRef,
+    choice: review.ChangeOptions,
+    reviewed: base.Planned | None,
+    saved: plan_file.SavedPlan | None,
+) -> dict[str, Any]:
+    return {
+        "source": source,
+        "if_revision": choice.if_revision or (reviewed.base.revision if reviewed else 0),
+        "if_generation": reviewed.base.generation if reviewed and not choice.if_revision else 0,
+        "if_digest": saved.digest if saved else "",
+        "if_base_digest": saved.base_digest if saved else "",
+        "message": choice.message,
+        "dry_run": choice.dry_run,
+        "allow_removals": choice.removal_limit,
+    }
 
 
 def _pop_coordinators(given: dict[str, Any], *, has_document: bool) -> str:

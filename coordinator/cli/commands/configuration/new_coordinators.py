@@ -33,7 +33,7 @@ def build(console: session.Session, client: api_client.Client, wanted: str) -> t
     addresses = _parse(wanted, document)
     target = redundancy.with_coordinators(document, addresses)
     _check_count(target)
-    files = (sources.File(FILE, document_text.yaml_text(target)),)
+    files: tuple[sources.File, ...] = (sources.File(FILE, document_text.yaml_text(target)),)
     is_generated = [file.name for file in active.files] == [f"revision-{revision}.json"]
     if not is_generated and [file.text for file in active.files] != [document_text.yaml_text(document)]:
         if target != document:

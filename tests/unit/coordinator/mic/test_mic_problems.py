@@ -7,6 +7,7 @@ import pytest
 
 from coordinator.apitypes import backups, base, holds
 from coordinator.cli.output import problem_text, status_summary
+from coordinator.config import redundancy
 from coordinator.mic.backup import export
 from coordinator.mic.config import reverts
 from coordinator.mic.problems import tracking
@@ -381,3 +382,20 @@ async def test_a_plan_that_repeats_a_reverted_change_warns_even_with_other_chang
     assert await warns(branches.document(branches.BROKEN))
     assert await warns(branches.document(branches.BROKEN, change=relabel))
     assert not await warns(branches.document("v3", change=relabel))
+
+
+async def test_the_plan_and_the_status_print_the_lines_for_a_missing_web_role():
+    whole = redundancy.with_coordinators(mic_world.basic(), {"c2": "10.1.0.12", "c3": "10.1.0.13"})
+    roles = {name: role for name, role in whole.roles.items() if name not in {"ws2", "ws3"}}
+    placed = {**whole.structure["central"], "c2": ("mic2",), "c3": ("mic3",)}
+    lacking = msgspec.structs.replace(whole, roles=roles, structure={"central": placed})
+    world = mic_world.World(document=lacking)
+    served, _ = await world.open()
+
+    _, status = await world.ask(served, base.Verb.STATUS, base.Status())
+    (problem,) = [one for one in status["problems"] if one["kind"] == "redundancy"]
+    assert "c2: [mic2, ws2]" in problem["lines"]
+    for document, warns in ((lacking, True), (whole, False)):
+        request = base.Plan(source=base.Source(files=(mic_world.file(document),)))
+        _, plan = await world.ask(served, base.Verb.PLAN, request)
+        assert ("c2: [mic2, ws2]" in plan["text"].partition("warning redundancy")[2]) == warns

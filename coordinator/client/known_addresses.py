@@ -60,8 +60,8 @@ def with_moved(context: contexts.Context, url: str, announced: str) -> contexts.
     return context.with_servers((url, *(one for one in own if one != url)), learned)
 
 
-class AddressBook:
-    """The addresses of one client. Threads may share an address book."""
+class KnownAddresses:
+    """The addresses of one client. Threads may share an instance."""
 
     def __init__(self, context: contexts.Context, clock: effects.Clock) -> None:
         self._context, self._clock = context, clock
