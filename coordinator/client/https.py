@@ -1,7 +1,7 @@
 """An HTTPS client for the API. The client uses only the standard library, so that a command starts in milliseconds.
 
 - The client trusts only the context's CA, also at the addresses that it has learned.
-- The client tries the addresses in the order of its `known_addresses`, and moves on to the next address if a server cannot
+- The client tries the addresses in the order of `known_addresses`, and moves on to the next address if a server cannot
   reach a coordinator.
 - If a request for a change gets no response, the client never sends it to another server automatically, because the
   change may already have been made. The caller may repeat the request with the same idempotency key.

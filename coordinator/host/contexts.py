@@ -75,6 +75,17 @@ class StoredContext(Context, frozen=True, kw_only=True):
     place: pathlib.Path
     name: str
 
+    def __eq__(self, other: object) -> bool:
+        """Compare only the settings, wherever they are stored."""
+        return isinstance(other, Context) and (self.server, self.ca, self.token) == (
+            other.server,
+            other.ca,
+            other.token,
+        )
+
+    def __hash__(self) -> int:
+        return hash(Context(self.server, self.ca, self.token))
+
 
 class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The content of the contexts file."""
@@ -181,7 +192,7 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts], *, wait_s:
     """
     real = pathlib.Path(os.path.realpath(place))
     folder = disk.DirectoryDisk(real.parent)
-    with _file_lock(real, WAIT_S if wait_s is None else wait_s):
+    with _file_lock(real, wait_s):
         stored = read(real)
         wanted = edit(stored)
         folder.write(real.name, _render(real, stored, wanted))
@@ -216,12 +227,13 @@ def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 
 
 @contextlib.contextmanager
-def _file_lock(real: pathlib.Path, wait_s: float) -> Iterator[None]:
+def _file_lock(real: pathlib.Path, wait_s: float | None = None) -> Iterator[None]:
     """Lock the contexts file, creating it if necessary.
 
     Every write replaces the file, so another command may replace it while this function takes the lock. The
     function therefore checks afterwards that the path `real` still refers to the locked file.
     """
+    wait_s = WAIT_S if wait_s is None else wait_s
     end = time.monotonic() + wait_s
     while True:
         is_read_only = real.exists() and not os.access(real, os.W_OK)  # write-protected; replacing it still works

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from coordinator import names, role
+from coordinator import errors, names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params, model
 from coordinator.mic.servers import ws_certificate as servers_ws_certificate
@@ -266,7 +266,8 @@ def test_a_web_role_that_has_long_been_cut_off_does_not_delay_a_client_with_anot
     async def main() -> None:
         async with mic_roles.first_server(tmp_path) as (c1, token):
             monkeypatch.setattr(ws.admin_access, "announced_urls", lambda *_: ("https://a", "https://b"))
-            async with c1.running("ws1", ws.WsRole(), core_params.WsParams()):
-                assert await get(c1, token, "/api/admin/v1/whoami") == 503
+            async with c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
+                with pytest.raises(errors.NoCoordinatorError):
+                    await mic_roles.ask(served, token, base.Verb.STATUS, base.Status())
 
     anyio.run(main)
