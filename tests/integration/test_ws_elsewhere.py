@@ -266,7 +266,9 @@ def test_a_web_role_that_has_long_been_cut_off_does_not_delay_a_client_with_anot
     async def main() -> None:
         async with mic_roles.first_server(tmp_path) as (c1, token):
             monkeypatch.setattr(ws.admin_access, "announced_urls", lambda *_: ("https://a", "https://b"))
-            async with c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
+            placed = Elsewhere(c1.directory, "c1", mic_roles.C1, c1._tasks)
+            placed.body = model.canonical(with_web_role())
+            async with placed.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
                 with pytest.raises(errors.NoCoordinatorError):
                     await mic_roles.ask(served, token, base.Verb.STATUS, base.Status())
 
