@@ -330,7 +330,8 @@ class PlaceholderFiller:
         if kind not in placeholders.REFERENCES and kind not in placeholders.PASSED_ON:
             return self._report_unknown_placeholder(slot, f"{kind}:")
         is_directory = kind == "artifact" and str(self.params.get("directory")).startswith(slot.word)
-        if filler is not Filler.SERVER and not is_directory:
+        is_checked_argument = kind in placeholders.PASSED_ON and self._is_in_restart_check()
+        if filler is not Filler.SERVER and not is_directory and not is_checked_argument:
             return self._check_server_filled(slot)
         return (
             self._fill_role_reference(slot) if kind in placeholders.REFERENCES else self._check_declared_argument(slot)
@@ -354,10 +355,18 @@ class PlaceholderFiller:
             owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
-            return self._check_server_filled(slot)
+            is_filled = slot.kind != "active" and self._is_in_restart_check()
+            return slot.word if is_filled else self._check_server_filled(slot)
         if slot.word == render_check.FILE and render_check.is_in(self.params.get("command")):
             return slot.word
         return self._report_unknown_placeholder(slot, slot.kind)
+
+    def _is_in_restart_check(self) -> bool:
+        """Return whether the value belongs to `restart_when.exec`. The server fills in its own placeholders there, but
+        no references to other roles, because `{literal:port:db}` would then change its meaning.
+        """
+        path = self.path()
+        return any(path[start : start + 3] == ("params", "restart_when", "exec") for start in range(len(path)))
 
     def _check_server_filled(self, slot: placeholders.Placeholder) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:

@@ -54,6 +54,12 @@ def test_placeholders_are_filled_in_and_other_braces_stay(text, result):
     assert filled(text, {"variables": used}) == result
 
 
+def test_a_restart_check_accepts_the_servers_placeholders_and_keeps_literal_text():
+    check = {"exec": ["idle", "{state}/busy", "{files}", "{address}", "{secret:db}", "{literal:port:pg}"]}
+    placed = roles(shop(restart_when=check, secrets={"db": {"from": "db"}}))["b001-shop1"]
+    assert list(placed.running_params["restart_when"]["exec"]) == [*check["exec"][:-1], "{port:pg}"]
+
+
 def test_a_variable_keeps_its_type_outside_commands():
     result = roles("templates: {pg: {params: {ready: {tcp: '{var:port}'}}}}", "variables: {port: 6432}")
     assert result["b001-pg"].params["ready"] == {"tcp": 6432}
