@@ -6,6 +6,8 @@ import os
 import pathlib
 import pwd
 import signal
+import socket
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -544,6 +546,22 @@ async def test_the_scope_of_a_stop_decides_whether_a_child_finishes_its_job(
             (node.state_of("web1") / "gate").touch()
         await conditions.eventually(lambda: f"job ends with {status}" in node.output("web1"))
         assert ("stop: {scope: main}" in node.output("web1")) == (scope == "all")
+
+
+@asynchronous
+async def test_a_first_probe_may_name_the_programs_own_port_but_not_that_of_another(tmp_path: pathlib.Path) -> None:
+    own = ports.free()
+    script = f"import socket, time; s = socket.create_server(('', {own})); print('up', flush=True); time.sleep(1000)"
+    params = {"command": [sys.executable, "-c", script]}
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(("web1", "process", {**params, "ready": QUICK}))
+        await conditions.eventually(lambda: "up" in node.output("web1"))
+        await node.reaches("ready")
+        with socket.create_server(("127.0.0.1", 0)) as other:
+            node.take(("web1", "process", {**params, "ready": {"tcp": other.getsockname()[1]}}))
+            await node.reaches("accepted", "refused", "port_taken")
+        node.take(("web1", "process", {**params, "ready": {"tcp": own}}))
+        await node.reaches("ready")
 
 
 @asynchronous

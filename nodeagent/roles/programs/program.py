@@ -21,7 +21,7 @@ from coordinator.host import compatibility, safe_files, settings
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
-from nodeagent.supervision import accounts, control_group, limit_note, orphans
+from nodeagent.supervision import accounts, control_group, limit_note, orphans, port_holders
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 
@@ -170,7 +170,7 @@ class Program:
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
         """Check that the program's ports are free. The ports in `taken` are skipped, because the program already
-        uses them.
+        uses them, and so is any other port on which only the role's own processes listen.
 
         A busy port is retried briefly, because another role may release it in the same change. Raises
         `RoleRefusedError` with the code `address_missing` or `port_taken` if the check fails.
@@ -187,9 +187,15 @@ class Program:
                     _check_port(address, port)
                     break
                 except role.RoleRefusedError as refused:
+                    if refused.code == "port_taken" and self._holds_port(address, port):
+                        break
                     if refused.code != "port_taken" or anyio.current_time() >= deadline:
                         raise
                 await anyio.sleep(PORT_PAUSE_S)
+
+    def _holds_port(self, address: str, port: int) -> bool:
+        processes = orphans.find_processes(pathlib.Path(self.context.node_directory), self.context.role)
+        return port_holders.is_held_by(processes, address, port)
 
     def file_specs(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.FileSpec]:
         """Return the content, mode and owner of each of the program's files, including the files of its secrets. If

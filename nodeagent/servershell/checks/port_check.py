@@ -13,8 +13,7 @@ import anyio.to_thread
 from coordinator.host import procfs
 from coordinator.propagation.protocol import port_messages
 from nodeagent.servershell.checks import prepare_check
-
-_LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
+from nodeagent.supervision import port_holders
 
 
 async def check(query: port_messages.PortCheck) -> port_messages.PortCheckResult:
@@ -34,21 +33,10 @@ def _describe_port_holder(port: int) -> str:
     """Describe the program that listens on a port, as in `nginx (pid 812)`. Return an empty string if it is not
     visible.
     """
-    sockets = {f"socket:[{inode}]" for inode in _listening_socket_inodes(port)}
+    sockets = port_holders.listening_sockets(port)
     for process in procfs.processes() if sockets else ():
-        with contextlib.suppress(OSError):
-            for descriptor in (procfs.PROC / str(process.pid) / "fd").iterdir():
-                if str(descriptor.readlink()) in sockets:
-                    name = (procfs.PROC / str(process.pid) / "comm").read_text(errors="replace").strip()
-                    return f"{name} (pid {process.pid})"
+        if not sockets.isdisjoint(port_holders.open_files(process.pid)):
+            with contextlib.suppress(OSError):
+                name = (procfs.PROC / str(process.pid) / "comm").read_text(errors="replace").strip()
+                return f"{name} (pid {process.pid})"
     return ""
-
-
-def _listening_socket_inodes(port: int) -> Iterator[str]:
-    """Yield the inodes of the sockets that listen on this port (proc(5): /proc/net/tcp, fields 2, 4 and 10)."""
-    for table in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            for line in (procfs.PROC / "self/net" / table).read_text(encoding="ascii").splitlines()[1:]:
-                fields = line.split()
-                if fields[3] == _LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
-                    yield fields[9]

@@ -6,6 +6,7 @@ only new and changed roles. A resource that this server's current configuration 
 conflict.
 """
 
+import pathlib
 import socket
 from collections.abc import Collection, Iterable, Iterator
 
@@ -16,7 +17,7 @@ from coordinator.config import expansion
 from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
 from coordinator.support import redaction
-from nodeagent.supervision import role_errors
+from nodeagent.supervision import orphans, port_holders, role_errors
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message
@@ -28,14 +29,18 @@ RoleProblem = prepared_body.Problem
 
 
 def check_body(
-    server: names.ServerName, body: bytes, now: expansion.Expanded | None, catalogue: role.Catalogue
+    server: names.ServerName,
+    body: bytes,
+    now: expansion.Expanded | None,
+    catalogue: role.Catalogue,
+    workers: pathlib.Path | None = None,
 ) -> tuple[RoleProblem, ...]:
     """Decode the prepared document `body`, and return the problems that its roles would have on this server. `now`
     is the currently accepted document.
 
     The server has already parsed `body` once, so the document's limits are not checked again.
     """
-    return find_problems(server, site_reader.read(body, server), now, catalogue)
+    return find_problems(server, site_reader.read(body, server), now, catalogue, workers)
 
 
 def find_problems(
@@ -43,6 +48,7 @@ def find_problems(
     new: expansion.Expanded,
     now: expansion.Expanded | None,
     catalogue: role.Catalogue,
+    workers: pathlib.Path | None = None,
 ) -> tuple[RoleProblem, ...]:
     """Return the problems that the new and changed roles of the document `new` would have on this server. `now` is
     the currently accepted document.
@@ -50,7 +56,7 @@ def find_problems(
     running = () if now is None else now.by_server.get(server, ())
     entry = None if now is None else now.document.servers.get(server)
     former = [address for some in (() if entry is None else entry.former.values()) for address in some]
-    return role_problems(new.by_server.get(server, ()), running, catalogue, former)
+    return role_problems(new.by_server.get(server, ()), running, catalogue, former, workers)
 
 
 def role_problems(
@@ -58,9 +64,10 @@ def role_problems(
     now: Iterable[expansion.PlacedRole],
     catalogue: role.Catalogue,
     former_addresses: Collection[str] = (),
+    workers: pathlib.Path | None = None,
 ) -> tuple[RoleProblem, ...]:
     """Return the problems that the `new` roles would have if they replaced the roles `now`, which may also
-    listen on the server's `former_addresses`.
+    listen on the server's `former_addresses`. `workers` is the parent of the worker processes' directories.
     """
     before = {item.name: item for item in now if item.running}
     ports_in_use = {place for item in before.values() for place in _endpoints(item, catalogue)}
@@ -68,12 +75,15 @@ def role_problems(
     result: list[RoleProblem] = []
     for placed in new:
         if placed.running and placed != before.get(placed.name):
-            result += _problems_of_role(placed, ports_in_use, catalogue)
+            result += _problems_of_role(placed, ports_in_use, catalogue, workers)
     return tuple(result[:FINDINGS])
 
 
 def _problems_of_role(
-    placed: expansion.PlacedRole, ports_in_use: set[tuple[str, int]], catalogue: role.Catalogue
+    placed: expansion.PlacedRole,
+    ports_in_use: set[tuple[str, int]],
+    catalogue: role.Catalogue,
+    workers: pathlib.Path | None,
 ) -> Iterator[RoleProblem]:
     role_type = catalogue.get(placed.type)
     if role_type is None:
@@ -96,7 +106,8 @@ def _problems_of_role(
         yield RoleProblem(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
-        if (reason := _port_problem(placed, port, ports_in_use)) is not None:
+        reason = _port_problem(placed, port, ports_in_use)
+        if reason is not None and not (workers and _is_held_by_own_program(workers, placed, port)):
             yield RoleProblem(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
     for sentence in problems:
         yield RoleProblem(placed.name, "local", sentence[:SENTENCE])
@@ -113,6 +124,13 @@ def _port_problem(placed: expansion.PlacedRole, port: int, ports_in_use: set[tup
     if reason is None or all(used != port for _, used in ports_in_use):
         return reason
     return None if bind_problem(_UNUSED_ADDRESS, port, for_program=is_program) == reason else reason
+
+
+def _is_held_by_own_program(workers: pathlib.Path, placed: expansion.PlacedRole, port: int) -> bool:
+    """Return whether the role's running program listens on a port, which no probe of that program needs to name."""
+    directories = (one for one in workers.glob("*") if orphans.recorded_processes(one, placed.name))
+    processes = (process for one in directories for process in orphans.find_processes(one, placed.name))
+    return port_holders.is_held_by(processes, placed.address, port)
 
 
 def _endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:

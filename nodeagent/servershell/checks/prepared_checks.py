@@ -39,7 +39,7 @@ class PreparedChecks:
         if status.downloading and roles <= skipped | passed:
             return status
         found = await anyio.to_thread.run_sync(
-            prepare_check.check_body, check_env.server, body, running, check_env.catalogue
+            prepare_check.check_body, check_env.server, body, running, check_env.catalogue, check_env.layout.nodes
         )
         found = tuple(problem for problem in found if problem.role not in skipped)
         found += await rehearsal.find_problems(

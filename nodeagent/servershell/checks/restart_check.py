@@ -24,7 +24,9 @@ async def restarts_all_programs(check_env: rehearsal.CheckEnv, running: topology
         except Exception:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
             _LOG.crashed("a role type raised an exception while comparing parameters", node=planned.name)
             return False
-        return not prepare_check.role_problems(planned.roles, running.roles, check_env.catalogue)
+        return not prepare_check.role_problems(
+            planned.roles, running.roles, check_env.catalogue, (), check_env.layout.nodes
+        )
 
     if not await anyio.to_thread.run_sync(needs_restarts):
         return False

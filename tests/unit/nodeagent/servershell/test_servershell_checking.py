@@ -17,6 +17,7 @@ pytestmark = pytest.mark.anyio
 FIRST = objects.RevisionPointer(1, names.Digest("1" * 64), 5)
 SECOND = objects.RevisionPointer(2, names.Digest("2" * 64), 5)
 PROBLEM = prepared_body.Problem("db", "port", "taken")
+LAYOUT = SimpleNamespace(nodes=None)
 
 
 class Machine:
@@ -52,7 +53,7 @@ async def test_a_problem_of_one_revision_is_not_reported_for_the_next_prepared_o
         _catalogue={},
         _releases=SimpleNamespace(check_prepared=downloaded),
         _prepared_checks=prepared_checks.PreparedChecks(),
-        _layout=None,
+        _layout=LAYOUT,
         _prepares_second_schema=lambda: False,
         _env=SimpleNamespace(launcher=None),
     )
@@ -72,7 +73,7 @@ async def test_an_application_is_checked_once_while_another_one_downloads(
     monkeypatch.setattr(prepare_check, "check_body", lambda *_given: ())
     monkeypatch.setattr(rehearsal, "run_check", run_check)
     teams = await two_teams.Teams().open(two_teams.source())
-    check_env = cast("rehearsal.CheckEnv", SimpleNamespace(server="north-a", catalogue={}))
+    check_env = cast("rehearsal.CheckEnv", SimpleNamespace(server="north-a", catalogue={}, layout=LAYOUT))
     checks, complete = prepared_checks.PreparedChecks(), prepared_body.PrepareStatus(1, FIRST.digest, "held")
     partial = prepared_body.PrepareStatus(1, FIRST.digest, "coming", (), "1 of 2 MB", {"shop": "1 of 2 MB"})
     for _ in range(2):
