@@ -17,7 +17,7 @@ from coordinator.client import portable
 from coordinator.client.portable import runtimes
 from coordinator.mic import dispatch
 from coordinator.mic.kv import previous_values
-from tests.support import conditions, direct_world
+from tests.support import conditions, direct_world, etcd_cluster
 from tiercast import aio, direct, transport
 
 pytestmark = pytest.mark.integration
@@ -348,3 +348,32 @@ def test_a_local_watch_can_ask_for_previous_values(agent, read, kind):
             [("put", "a", b"1"), ("put", "b", None), ("delete", "a", b"2")],
             [("put", "b", None)],
         ]
+
+
+# --- the store in etcd ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.etcd
+def test_batches_previous_values_and_reads_in_pages_work_with_etcd(tmp_path, monkeypatch, read):
+    @contextlib.asynccontextmanager
+    async def use_etcd(system):
+        async with await etcd.store("/watches") as system.world.store:
+            yield
+
+    monkeypatch.setattr(direct_world.System, "use_built_in_store", use_etcd)
+    with etcd_cluster.running(tmp_path / "etcd") as etcd, direct_world.running(tmp_path, built_in=True) as system:
+        client, pages = system.client(path="https"), itertools.count()
+        write_all(client, "first")
+        client.put("paged/0", large := "x" * 1_200_000)
+        revision = client.delete("paged/", prefix=True)
+        for path in ("direct", "https"):
+            with system.client(path=path).watch("paged/", prefix=True, revision=revision, previous=True) as watch:
+                assert [event.previous.text for event in read(watch).events] == [large] + ["first"] * 6
+        revisions = [client.put("slow", str(number)) for number in range(40)]
+        conditions.until(
+            lambda: len(client.poll("slow", revision=revisions[0]).events) == 40, "one poll has all changes"
+        )
+        interfere_after_each_page(
+            client, monkeypatch, lambda: next(pages) or (write_all(client, "later"), compact(system))
+        )
+        assert [item.text for item in client.get_prefix("paged/")] == ["later"] * 7

@@ -15,7 +15,7 @@ import time
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
-INTERRUPT_S = 0.5  # the longest time until a wait notices `Limited.interrupt`
+INTERRUPT_S = 0.5  # the longest time until a blocking wait notices `Limited.interrupt`
 _RESOLVE_S = 0.005  # between checks of a name lookup that runs in a thread
 _T = TypeVar("_T")
 _RECEIVE_BYTES = 64 * 1024  # for a much larger buffer, the C library maps new memory in every call
@@ -74,7 +74,7 @@ class Limited:
         self.is_interrupted = False
 
     def interrupt(self) -> None:
-        """End the current wait and all later ones. Any thread or a signal handler may call this method."""
+        """End the current blocking wait and all later ones. Any thread or a signal handler may call this method."""
         self.is_interrupted = True
 
     async def sleep(self, duration_s: float) -> None:
@@ -132,7 +132,8 @@ def allow_wait(runtime: Runtime, wait_s: float) -> float:
         return wait_s
     if runtime.is_interrupted or (left_s := time_left_s(runtime)) <= 0:
         raise Interrupted
-    return min(wait_s, left_s, INTERRUPT_S)
+    # A task is cancelled instead of interrupted, and short waits would keep its connection from sending pings.
+    return min(wait_s, left_s, INTERRUPT_S if is_blocking(runtime) else math.inf)
 
 
 def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
