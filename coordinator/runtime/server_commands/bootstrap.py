@@ -15,7 +15,6 @@ from coordinator.host import disk, role_types, settings, staging
 from coordinator.mic.state import bootstrap
 from coordinator.propagation import mirror
 from coordinator.runtime.store import engine
-from coordinator.runtime.store import etcd as store_etcd
 from coordinator.store.backends.etcd import access
 from coordinator.trust import authority, tokens
 
@@ -68,6 +67,8 @@ def initialise(
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
         if etcd is not None:
+            from coordinator.runtime.store import etcd as store_etcd  # noqa: PLC0415 half a second of imports
+
             store_etcd.check_prefix_owner(etcd, cluster)
         server_id = names.ServerId(random.token(SERVER_ID_BYTES))
         keys = authority.create_authority(cluster, wall)
