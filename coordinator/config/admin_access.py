@@ -127,7 +127,13 @@ def find_lockout(rule_input: document_pair.ChangeRuleInput) -> Lockout | None:
         else tuple(endpoint for endpoint in old if _is_request_endpoint(endpoint, entry.through))
     )
     working = prefer_connected(old, rule_input.away - {endpoint.server for endpoint in through})
-    after = listen_addresses(new)
+    after = listen_addresses(new) | {
+        before.address_and_port  # a web role on the address `auto` is reached at the server's fixed address too
+        for before in old
+        for now in new
+        if (before.server, before.port) == (now.server, now.port)
+        and expansion.ANY_ADDRESS in {before.address, now.address}
+    }
     if not new:
         return _no_endpoint_lockout(old)
     if not any(endpoint.address_and_port in after for endpoint in working):

@@ -12,19 +12,21 @@ TOP_LEVEL_DOMAIN = "example"
 """The default master site and master domain, and the parent of that domain's default `fqdn`."""
 
 
-def basic_document(  # the smallest document needs all of them
+def basic_document(
     *,
     server: names.ServerName,
     address: str,
     site: names.SiteName,
     master_domain: str,
     fqdn: str,
+    etcd_port: int | None = None,
 ) -> model.Document:
     """Return the document for a system that consists of a single server. The system has no site relay, so the
     server agent connects directly to the coordinator.
     """
+    params = {} if etcd_port is None else {core_params.MIC: {"etcd_port": etcd_port}}
     roles = {
-        names.RoleName(f"{kind}1"): model.Role(type=kind, order=1)
+        names.RoleName(f"{kind}1"): model.Role(type=kind, order=1, params=params.get(kind, {}))
         for kind in (core_params.MIC, core_params.DC, core_params.WS)
     }
     return model.Document(

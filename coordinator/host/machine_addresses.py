@@ -43,6 +43,11 @@ def ipv6() -> tuple[str, ...]:
     return tuple(dict.fromkeys(str(ipaddress.IPv6Address(int(text, 16))) for text in stable))
 
 
+def reaching(listening: str) -> tuple[str, ...]:
+    """Return the addresses at which clients reach a listener now. They differ only for the wildcard address."""
+    return (*ipv4(), "127.0.0.1") if listening == "0.0.0.0" else (listening,)  # noqa: S104 nothing listens here
+
+
 def can_listen_on(address: str) -> bool:
     """Return whether a process on this machine can listen on an IP address."""
     try:

@@ -7,7 +7,7 @@ from aetcd.rpc import rpc_pb2
 
 from coordinator import errors, limits
 from coordinator.api.etcd import refusals, service
-from coordinator.config import core_params, topology
+from coordinator.config import core_params, expansion, topology
 from coordinator.domains import accounts
 from coordinator.mic.state import membership
 from coordinator.support import endpoints
@@ -68,12 +68,14 @@ async def member_list(call: service.Call) -> Any:
         assert instance.server is not None, "instances are placed"
         admission = admissions.get(instance.server)
         port = instance.params.get("etcd_port")
+        # Clients keep these addresses, so a server whose address can change is listed by its name.
+        host = instance.server if instance.address == expansion.ANY_ADDRESS else instance.address
         members.append(
             rpc_pb2.Member(
                 ID=service.numeric_id(instance.server if admission is None else admission.server_id),
                 name=instance.server,
-                peerURLs=[f"https://{endpoints.Endpoint(instance.address, limits.PORT_RAFT)}"],
-                clientURLs=[f"https://{endpoints.Endpoint(instance.address, port)}"] if port else [],
+                peerURLs=[f"https://{endpoints.Endpoint(host, limits.PORT_RAFT)}"],
+                clientURLs=[f"https://{endpoints.Endpoint(host, port)}"] if port else [],
             )
         )
     header = await service.build_header(ctx, rpc_pb2.ResponseHeader)

@@ -43,19 +43,23 @@ def check_public(scope: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def check_automatic(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that only servers of private sites have the address `auto`, and that no other server needs to reach it."""
+    """Check that only servers of private sites have the address `auto`, and that no other server needs to reach it. The
+    only server of a system may always have that address.
+    """
     interfaces = [
         (name, interface)
         for name, server in scope.document.servers.items()
         for interface, address in server.interfaces.items()
         if address == model.AUTO
     ]
-    if not interfaces:
+    if not interfaces or len(scope.document.servers) == 1:
         return
     private, reasons = networks.private_servers(scope.document), dict(_externally_reached_interfaces(scope))
     for name, interface in interfaces:
         reason, hint = reasons.get((name, interface)), "give the server a fixed address"
-        if name not in private:
+        if any(placed.server == name for placed in scope.expanded.by_type.get(core_params.MIC, ())):
+            reason, hint = "other servers connect to its coordinator", f"{hint} before you add other servers"
+        elif name not in private:
             reason, hint = "it is not on a private site", f"{hint}, or set `network: private` on its site"
         if reason is not None:
             message = f"{name} cannot have the address `auto`, because {reason}"

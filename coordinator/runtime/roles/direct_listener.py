@@ -9,6 +9,7 @@ from coordinator import limits, names, role
 from coordinator.api.direct import leader, server, standby
 from coordinator.apitypes import kv
 from coordinator.config import core_params, expansion, model, public_addresses
+from coordinator.host import machine_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.state import verification
@@ -104,10 +105,10 @@ class StandbyListener:
 
 
 def _endpoints_of(entry: model.Server | None, address: str, port: int, *, active: bool) -> _Endpoints:
-    own = kv.Endpoint(host=address, port=port, active=active)
+    own = tuple(kv.Endpoint(host=host, port=port, active=active) for host in machine_addresses.reaching(address))
     if (public := public_addresses.of_server(entry)) is None:
-        return (own,)
-    return own, kv.Endpoint(host=public.host.removesuffix("."), port=public.ports.get("mic", port), active=active)
+        return own
+    return *own, kv.Endpoint(host=public.host.removesuffix("."), port=public.ports.get("mic", port), active=active)
 
 
 def _tls(

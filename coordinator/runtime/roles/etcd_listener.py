@@ -14,7 +14,7 @@ import anyio
 
 from coordinator import errors, role
 from coordinator.config import core_params
-from coordinator.host import logs
+from coordinator.host import logs, machine_addresses
 from coordinator.mic import service
 from coordinator.runtime.roles import etcd_relay
 from coordinator.support import redaction
@@ -118,7 +118,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
         """
         authority_keys, wall = served.ctx.deps.authority, context.clock.wall()
         members = etcd_relay.etcd_endpoints(served.ctx.state.expanded)
-        addresses = sorted({context.address, *(one.host for one in members.values())})
+        addresses = sorted({*machine_addresses.reaching(context.address), *(one.host for one in members.values())})
         names = sorted({context.server, "localhost", *members})
         if not issued or issued[0][0] != (authority_keys.number, addresses, names) or wall - issued[0][1] > RENEWED_S:
             key = certificates.new_key()

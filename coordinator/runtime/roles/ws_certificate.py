@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import serialization
 from coordinator import effects, errors, role
 from coordinator.config import expansion, model
 from coordinator.hop import mic_client, parent_requests
-from coordinator.host import disk, logs
+from coordinator.host import disk, logs, machine_addresses
 from coordinator.mic.servers import ws_certificate
 from coordinator.propagation import operations, site_reader
 from coordinator.runtime import server_state
@@ -83,10 +83,14 @@ class CertificateManager:
 
     @property
     def addresses(self) -> list[str]:
-        """Return this server's addresses, according to the document that it has accepted."""
+        """Return this server's addresses, according to the document that it has accepted. For the address `auto`, only
+        a server that issues its own certificate can list the addresses that it has now.
+        """
         document = accepted_document(self._context)
         known = () if document is None else ws_certificate.addresses(document, self._context.server)
-        result = dict.fromkeys((self._context.address, *known))
+        listening = self._context.address
+        is_own_issuer = listening == expansion.ANY_ADDRESS and self._load_authority() is not None
+        result = dict.fromkeys((*(machine_addresses.reaching(listening) if is_own_issuer else (listening,)), *known))
         return [item for item in result if _is_address(item) and item != expansion.ANY_ADDRESS]
 
     @property
@@ -115,13 +119,16 @@ class CertificateManager:
         """
         return any(certificates.is_signed_by(certificate, root) for root in self._local_state.own.roots)
 
-    def issue_locally(self) -> CertKeyPair | None:
-        """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
+    def _load_authority(self) -> authority.Authority | None:
         try:
-            authority_keys = authority.Authority.load(self._local_state.root)
+            return authority.Authority.load(self._local_state.root)
         except errors.NotFoundError:
             return None
-        if authority_keys.ca_pem.strip() != self._local_state.own.roots[-1].strip():
+
+    def issue_locally(self) -> CertKeyPair | None:
+        """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
+        authority_keys = self._load_authority()
+        if authority_keys is None or authority_keys.ca_pem.strip() != self._local_state.own.roots[-1].strip():
             return None
         key = certificates.new_key()
         wall, host_names = (

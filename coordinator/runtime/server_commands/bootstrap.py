@@ -9,7 +9,7 @@ import socket
 import msgspec
 
 from coordinator import effects, errors, limits, names
-from coordinator.config import initial_document, model, validation
+from coordinator.config import expansion, initial_document, model, validation
 from coordinator.hop import ledger
 from coordinator.host import disk, role_types, settings, staging
 from coordinator.mic.state import bootstrap
@@ -34,6 +34,7 @@ class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     fqdn: str
     ports: tuple[int, ...] = PORTS
     """The ports that must be free."""
+    etcd_port: int | None = None
 
 
 class BootstrapResult(msgspec.Struct, frozen=True):
@@ -62,7 +63,7 @@ def initialise(
     """
     layout.check()
     staging.require_empty_directory(layout.root)
-    check_address_and_ports(wanted.address, wanted.ports)
+    check_address_and_ports(wanted.address, (*wanted.ports, *filter(None, [wanted.etcd_port])))
     with staging.stage_files(layout.root) as root:
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
@@ -100,6 +101,7 @@ def basic_document(wanted: FirstServerOptions) -> model.Document:
         site=names.SiteName(wanted.site),
         master_domain=wanted.master_domain,
         fqdn=wanted.fqdn,
+        etcd_port=wanted.etcd_port,
     )
 
 
@@ -110,7 +112,7 @@ def check_address_and_ports(address: str, ports: tuple[int, ...] = PORTS) -> Non
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                probe.bind((address, port))
+                probe.bind((expansion.ANY_ADDRESS if address == model.AUTO else address, port))
             except OSError as problem:
                 raise _bind_error(problem, address, port) from problem
 

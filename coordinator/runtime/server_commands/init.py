@@ -9,7 +9,7 @@ import click
 
 from coordinator import errors
 from coordinator.host import settings, yes_option
-from coordinator.support import redaction
+from coordinator.support import endpoints, redaction
 
 READY_S = 120.0  # a first start takes a few seconds on an idle machine
 
@@ -31,7 +31,13 @@ def _check_writable(path: pathlib.Path) -> None:
 @click.option(
     "--address",
     default=None,
-    help="Address at which other servers reach this machine [default: its only address].",
+    help=(
+        "Address at which other servers reach this machine [default: its only address]. With `auto`, the system stays "
+        "a single server, which listens on all IPv4 addresses, whatever they are."
+    ),
+)
+@click.option(
+    "--etcd-port", type=click.IntRange(1, 65535), metavar="PORT", help="Also serve the etcd API on this port."
 )
 @click.option(
     "--now", is_flag=True, help="Also install and start the systemd service, and wait until the API responds."
@@ -92,6 +98,7 @@ def init(  # noqa: PLR0913 one parameter per option
     store_user_file: pathlib.Path | None,
     store_cert: pathlib.Path | None,
     store_key: pathlib.Path | None,
+    etcd_port: int | None = None,
 ) -> None:
     """Create the first server of a new system.
 
@@ -99,6 +106,7 @@ def init(  # noqa: PLR0913 one parameter per option
     secret for the first login.
     """
     from coordinator import limits  # noqa: PLC0415 heavy from here on, and only this command needs it
+    from coordinator.config import expansion, model  # noqa: PLC0415
     from coordinator.host import clock, contexts, staging  # noqa: PLC0415
     from coordinator.runtime.server_commands import bootstrap  # noqa: PLC0415
     from coordinator.runtime.store import engine  # noqa: PLC0415
@@ -106,14 +114,16 @@ def init(  # noqa: PLR0913 one parameter per option
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     name, address = _server_name_or_default(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
-    wanted = bootstrap.FirstServerOptions(name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn)
+    wanted = bootstrap.FirstServerOptions(
+        name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn, etcd_port=etcd_port
+    )
     document = bootstrap.validate_document(bootstrap.basic_document(wanted))
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
     etcd_access = engine.access_from_options(store, store_ca, store_user_file, store_cert, store_key)
     existed = layout.root.exists()
     result = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access)
-    url = f"https://{f'[{address}]' if ':' in address else address}:{limits.PORT_WS}"
+    url = f"https://{endpoints.Endpoint(expansion.LOOPBACK if address == model.AUTO else address, limits.PORT_WS)}"
     try:
         contexts.write_context(path, context or name, url, result.ca_pem, result.token.text)
     except BaseException:

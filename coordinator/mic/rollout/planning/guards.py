@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from coordinator import errors
-from coordinator.config import expansion, published_keys
+from coordinator.config import expansion, model, published_keys
 from coordinator.config.changes import application_changes, diff, removal_guard, transition
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
@@ -336,7 +336,7 @@ def _check_coordinator_address(ctx: context.RequestContext, proposal: request.Pr
     if old is None or new is None or proposal.policy.confirm_s or proposal.request.prepare_only:
         return
     current, wanted = expansion.control_address(old), expansion.control_address(new)
-    if wanted != current and not ctx.deps.can_listen_on(wanted):
+    if wanted not in {current, model.AUTO} and not ctx.deps.can_listen_on(wanted):
         raise errors.RefusedError(
             f"the change gives the coordinator's server {server} the address {wanted}, which its machine does not have",
             hint=f"add {wanted} to the machine first, or apply a document in which {server} keeps {current}",

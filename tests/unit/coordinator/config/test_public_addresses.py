@@ -1,8 +1,10 @@
 """Public addresses, the address `auto`, and address changes that concern only one site."""
 
+import types
+
 import pytest
 
-from coordinator.config import expansion, topology
+from coordinator.config import admin_access, expansion, initial_document, topology, validation
 from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, steps
 from coordinator.mic.servers import ws_certificate
@@ -123,3 +125,23 @@ def test_an_address_change_waits_only_for_servers_that_dial_the_address(change, 
     lives = [transition.DocumentInUse(None, first), transition.DocumentInUse(None, old, servers=offline)]
     plan = transition.plan(lives, new, CATALOGUE, absent=offline)
     assert {server for obstacle in plan.refusals for server in obstacle.held_by} == waits_for
+
+
+def only_server(address):
+    return initial_document.basic_document(server="c1", address=address, site="hq", master_domain="a", fqdn="a.example")
+
+
+def test_only_a_coordinator_without_other_servers_can_be_automatic():
+    assert not validation.validate(only_server("auto"), CATALOGUE)
+    finding = only_finding("servers: {hq1: {interfaces: {lan: auto}}}")
+    assert (finding.rule, finding.path[:2]) == ("S14", ("servers", "hq1"))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_lockout"),
+    [("auto", "10.0.0.11", False), ("10.0.0.11", "auto", False), ("10.0.0.11", "10.0.0.12", True)],
+)
+def test_the_only_server_changes_between_a_fixed_and_an_automatic_address_in_one_step(before, after, is_lockout):
+    old, new = (expansion.expand(only_server(address)) for address in (before, after))
+    change = types.SimpleNamespace(old=old, new=new, away=frozenset(), entry=types.SimpleNamespace(through=None))
+    assert (admin_access.find_lockout(change) is not None) == is_lockout
