@@ -64,7 +64,7 @@ PROGRAMS_OF_MARKER = {
     "haproxy": ("haproxy",),
     "rq": ("rq",),
     "rsyslog": ("rsyslogd", "openssl"),
-    "podman": ("podman", "runc", "busybox"),
+    "podman": ("podman", "podman-compose", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),
     "alertmanager": ("prometheus-alertmanager",),
 }

@@ -16,10 +16,9 @@ from nodeagent.supervision import memory_directory
 from tests.integration import printed_examples, two_site_cluster
 from tests.integration.printed_examples import page
 from tests.integration.test_example_chain_runs import run
+from tests.support import containers
 
 pytestmark = [pytest.mark.root, pytest.mark.podman, pytest.mark.system]
-SHARED_STATE = pathlib.Path("/run/containers")
-"""Where Podman records the addresses of containers, whatever its configuration says."""
 KIOSK = """
 trap 'sleep 2; echo stop >> /data/journal; exit' TERM
 echo "start as $(id -u) with $(wc -c < /run/secrets/password) bytes" >> /data/journal
@@ -44,36 +43,7 @@ while :; do sleep 1 & wait; done
 """
 
 
-class Podman:
-    """A Podman that keeps its files in one folder. A reboot empties the subfolder `run`."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        (folder / "run").mkdir(parents=True)
-        settings = {
-            "CONTAINERS_STORAGE_CONF": (
-                f'[storage]\ndriver="vfs"\ngraphroot="{folder}/images"\nrunroot="{folder}/run/storage"\n'
-            ),
-            "CONTAINERS_CONF": f'[engine]\nruntime="runc"\ntmp_dir="{folder}/run/engine"\n'
-            'lock_type="file"\nevents_logger="none"\n'
-            f'[network]\nnetwork_config_dir="{folder}/networks"\n'
-            '[containers]\ndefault_ulimits=["nofile=1024:1024", "nproc=4096:4096"]\n',  # a sandbox may not raise them
-        }
-        for name, text in settings.items():
-            (folder / name).write_text(text)
-        self.environment = {name: str(folder / name) for name in settings}
-
-    def __call__(self, *words):
-        done = subprocess.run(
-            ["podman", *map(str, words)],
-            env=os.environ | self.environment,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout.strip()
-
+class Podman(containers.Podman):
     def save(self, path, script, user):
         """Write the archive of an image whose entry point is a shell script."""
         root = self.folder / "root"
@@ -107,10 +77,7 @@ class Podman:
 
 @pytest.fixture
 def world():
-    SHARED_STATE.mkdir(exist_ok=True)
-    subprocess.run(["mount", "-t", "tmpfs", "none", SHARED_STATE], check=True)
-    with contextlib.ExitStack() as stack:
-        stack.callback(subprocess.run, ["umount", "--lazy", SHARED_STATE], check=True)
+    with containers.private_shared_state(), contextlib.ExitStack() as stack:
         running = stack.enter_context(printed_examples.servers())
         podman = running.podman = Podman(running.root / "podman")
         try:
@@ -135,7 +102,7 @@ def reboot_offline(world):
     for memory in podman.folder.glob("images/*-containers/*/userdata/shm"):
         subprocess.run(["umount", "--lazy", memory], check=False)  # it may be mounted only for Podman
     shutil.rmtree(podman.folder / "run")
-    shutil.rmtree(SHARED_STATE / "networks")
+    shutil.rmtree(containers.SHARED_STATE / "networks")
     memory_directory.remove_all(world.directory("n1"))
     world.start("n1")
 

@@ -1,0 +1,64 @@
+#!/bin/sh
+# The entry point of the container image; see docs/how-to/container.md. Before `tiercast server run`, it creates a
+# system if the volume has no server, and keeps an application's credentials current. Any other command just runs.
+set -euf
+
+directory=${TIERCAST_DIR:-/var/lib/tiercast}
+name=${TIERCAST_NAME:-tiercast}
+app=${TIERCAST_APP_DIR:-}
+
+create_system() {
+    # The data directory must be empty, so the contexts file moves there afterwards.
+    contexts=$(mktemp -d)/contexts.yaml
+    # shellcheck disable=SC2086 # several words
+    TIERCAST_CONTEXT_FILE=$contexts \
+        tiercast server init --name "$name" --address auto --etcd-port 2379 ${TIERCAST_INIT_OPTIONS:-}
+    mv "$contexts" "$TIERCAST_CONTEXT_FILE"
+    echo "moved the contexts file to $TIERCAST_CONTEXT_FILE" >&2
+    if [ -n "$app" ]; then
+        rm -f "$app/contexts.yaml"  # from an earlier system
+    fi
+}
+
+# The contexts file appears last, so its presence means that the credentials are complete.
+create_credentials() {
+    new=$app/.new
+    rm -rf "$new"
+    tiercast admin list -o name | grep -qx app || tiercast admin add app --role operator --no-password || return
+    scope=${TIERCAST_APP_SCOPE:-kv:/kv/:rw}
+    if ! message=$(tiercast admin token create app --ttl 366d --scope "$scope" --certificate "$new" 2>&1 >/dev/null); then
+        echo "$message" >&2
+        return 1
+    fi
+    TIERCAST_CONTEXT_FILE=$new/contexts.yaml tiercast context servers "https://$name:8443" || return
+    for file in ca.pem key.pem cert.pem contexts.yaml; do
+        chown "${TIERCAST_APP_USER:-$(id -u)}" "$new/$file" && mv -f "$new/$file" "$app/$file" || return
+    done
+    rm -rf "$new"
+    echo "wrote the credentials of the account app to $app" >&2
+}
+
+keep_credentials() {
+    until [ -S "$directory/run/store.sock" ]; do  # the coordinator opens this socket when it has started
+        sleep 1
+    done
+    pause_s=0
+    while sleep "$pause_s"; do
+        if [ -e "$app/contexts.yaml" ]; then
+            tiercast admin token renew "$app" && pause_s=86400 && continue
+        else
+            create_credentials && pause_s=86400 && continue
+        fi
+        pause_s=$((pause_s < 30 ? pause_s + 1 : 60))
+        echo "cannot provide the credentials in $app yet; trying again in $pause_s s" >&2
+    done
+}
+
+if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
+    [ -d "$directory/identity" ] || create_system
+    if [ -n "$app" ]; then
+        keep_credentials &
+    fi
+    set -- "$@" --stop-nodes  # also under `docker run --init`
+fi
+exec "$@"

@@ -1,0 +1,8 @@
+# The image of the example application, which needs only the small client.
+ARG BASE=docker.io/library/python:3.13-slim
+FROM ${BASE}
+
+COPY . /src
+RUN python3 -m pip install --no-cache-dir --constraint /src/requirements.lock /src/client
+
+CMD ["python3", "-u", "/src/examples/compose/app.py"]

@@ -1,0 +1,137 @@
+"""The Dockerfile and examples/compose run unchanged, on a base image that is built here. No registry is contacted."""
+
+import importlib.metadata
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from bench.demo import cleanup
+from distribution import interpreter, wheels
+from tests.support import containers, release_builds
+from tests.support.conditions import until
+
+pytestmark = [pytest.mark.root, pytest.mark.podman, pytest.mark.etcd, pytest.mark.system, pytest.mark.timeout(1200)]
+CHECKOUT = release_builds.CHECKOUT
+BUILD_TOOLS = ("pip", "hatchling", "packaging", "pathspec", "pluggy", "tomlkit", "trove-classifiers")
+SERVER, APP = "compose_tiercast_1", "compose_app_1"
+START_S = 300
+
+
+def import_base_image(podman):
+    """Build the base image of the Dockerfiles: BusyBox, a release's Python, pip, and wheels instead of an index."""
+    root, (python, platform) = podman.folder / "root", release_builds.pinned()
+    name = re.search(r"^ARG BASE=(.*)", (CHECKOUT / "Dockerfile").read_text(), re.MULTILINE)[1]
+    assert f":{python.version}-" in name
+    interpreter.copy(python, root / "usr")
+    (root / "usr/bin/python3").symlink_to(f"python{python.version}")
+    packages = root / f"usr/lib/python{python.version}/site-packages"
+    for tool in map(importlib.metadata.distribution, BUILD_TOOLS):
+        for folder in {file.parts[0] for file in tool.files} - {".."}:
+            shutil.copytree(tool.locate_file(folder), packages / folder, ignore=shutil.ignore_patterns("__pycache__"))
+    for folder in ("bin", "tmp", "wheels"):
+        (root / folder).mkdir()
+    for wheel in wheels.fetch(CHECKOUT, release_builds.WHEELS, [platform])[platform]:
+        shutil.copy(wheel, root / "wheels")
+    shutil.copy(shutil.which("busybox"), root / "bin")
+    for applet in set(subprocess.check_output(["busybox", "--list"], text=True).split()) - {"busybox"}:
+        (root / "bin" / applet).symlink_to("busybox")
+    libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", shutil.which("ls")], text=True))
+    (libc,) = (pathlib.Path(one) for one in libraries if "/libc.so" in one)
+    others = (
+        "libm.so.6",
+        "libdl.so.2",
+        "libpthread.so.0",
+        "librt.so.1",
+        "libutil.so.1",
+        "libgcc_s.so.1",
+        "libstdc++.so.6",
+    )
+    for library in (*libraries, *map(libc.with_name, others)):
+        target = root / pathlib.Path(library).relative_to("/")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(library, target)
+    subprocess.run(["chmod", "-R", "a+rX", root], check=True)
+    subprocess.run(["tar", "-C", root, "-cf", root.with_suffix(".tar"), "."], check=True)
+    # pip reads `false` as "no isolation". Compiling only the modules that are used saves most of the time.
+    settings = (
+        "PATH=/usr/bin:/bin",
+        "PIP_NO_INDEX=1",
+        "PIP_FIND_LINKS=/wheels",
+        "PIP_NO_BUILD_ISOLATION=false",
+        "PIP_COMPILE=0",
+    )
+    podman("import", *(f"--change=ENV {setting}" for setting in settings), root.with_suffix(".tar"), name)
+    shutil.rmtree(root)
+
+
+def compose(podman, *words):
+    """Run podman-compose, which does not report the failures of Podman in its exit code."""
+    environment = os.environ | podman.environment | {"BUILDAH_LAYERS": "false"}
+    argv = ["podman-compose", "--podman-build-args=--pull-never --network=none", *words]
+    subprocess.run(argv, cwd=CHECKOUT / "examples/compose", env=environment, check=True)
+
+
+@pytest.fixture
+def podman(tmp_path):
+    with containers.private_shared_state():
+        own = containers.Podman(tmp_path / "podman")
+        try:
+            import_base_image(own)
+            yield own
+        finally:
+            own("rm", "--all", "--force", "--depend", "--time=0")
+            own("network", "prune", "--force")
+            cleanup.sweep(own.folder)
+            shutil.rmtree(own.folder)
+
+
+def address(podman):
+    (network,) = json.loads(podman("inspect", "--format={{json .NetworkSettings.Networks}}", SERVER)).values()
+    return network["IPAddress"]
+
+
+def wait_for_output(podman, line):
+    until(lambda: line in podman("logs", APP), f"the application prints {line}", START_S, pause_s=1)
+
+
+def test_one_up_creates_the_system_and_the_next_reuses_it_at_another_address(podman):
+    compose(podman, "up", "--detach")
+    wait_for_output(podman, "app/starts 1")
+    podman("healthcheck", "run", SERVER)
+    podman("exec", SERVER, "tiercast", "kv", "put", "app/colour", "green")
+    wait_for_output(podman, "app/colour green")
+    first_address = address(podman)
+    credentials = pathlib.Path(podman("volume", "inspect", "--format={{.Mountpoint}}", "compose_credentials"))
+    token = re.search(r"tca_\w+", (credentials / "contexts.yaml").read_text())[0]
+    log = subprocess.check_output(
+        ["podman", "logs", SERVER], env=os.environ | podman.environment, stderr=subprocess.STDOUT
+    )
+    assert b"created cluster" in log
+    assert b"tca_" not in log
+
+    podman("stop", "--time=120", APP, SERVER)
+    assert podman("inspect", "--format={{.State.ExitCode}}", APP, SERVER).split() == ["0", "0"]
+    compose(podman, "down")
+    certificate = (credentials / "cert.pem").read_bytes()
+    compose(podman, "up", "--detach")
+    wait_for_output(podman, "app/starts 2")
+    assert address(podman) != first_address
+    until(lambda: (credentials / "cert.pem").read_bytes() != certificate, "the certificate is renewed", START_S)
+    assert token in (credentials / "contexts.yaml").read_text()
+    assert (credentials / "cert.pem").stat().st_uid == 1000
+
+    files = [
+        f"--{option}={credentials / name}.pem" for option, name in (("cacert", "ca"), ("cert", "cert"), ("key", "key"))
+    ]
+    for host in ("127.0.0.1", address(podman)):
+        etcdctl = ["etcdctl", f"--endpoints=https://{host}:2379", "--dial-timeout=60s", "--command-timeout=60s", *files]
+        assert subprocess.check_output([*etcdctl, "get", "app/colour"], text=True) == "app/colour\ngreen\n"
+    assert "https://tiercast:2379" in subprocess.check_output([*etcdctl, "member", "list"], text=True)
+    status = ("exec", SERVER, "tiercast", "status", "--exit-code", "--server", f"https://{address(podman)}:8443")
+    until(lambda: podman(*status), "the system converges", ignoring=(AssertionError,))
+    assert f"{address(podman)}:7401" in podman("exec", APP, "netstat", "-tn"), "the client connects directly"
