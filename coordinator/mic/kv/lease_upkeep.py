@@ -97,7 +97,7 @@ async def keep_time(ctx: context.RequestContext) -> float | None:
     """End the long leases whose time is up, and save a checkpoint of the lease clock if one is due."""
     if (space := ctx.kv) is None:
         return None
-    delay_s = space.leases.expire(ctx.clock.monotonic())
+    delay_s = max(AGAIN_S, space.leases.expire(ctx.clock.monotonic()))
     if space.leases.has_long_leases:
         with contextlib.suppress(errors.NoSpaceError):  # a full disk is reported as a problem of its own
             for lease in list(space.leases.unsaved):
