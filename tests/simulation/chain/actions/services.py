@@ -5,6 +5,7 @@ import re
 
 from coordinator import limits
 from tests.simulation.chain import naming, registry
+from tests.simulation.chain.actions import lines
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import sockets
 from tests.simulation.linux.kernel import KERNEL
@@ -92,6 +93,8 @@ def restart_while_listing(world, server, target, seconds):
     world.wait(6)
     for owner, process in victims:
         _kill(world, owner, process, seconds)
+    if target == "coordinator":  # the site reconnects later than the web role
+        lines.cut_line(world, host.site, 6, "both")
     for _ in range(6):
         readers += (world.start(words, machine) for words, machine in commands)
         world.wait(2.5)
