@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 import click
 
 from coordinator import errors
+from coordinator.client import selection
 from coordinator.host import contexts, dev_servers
 from coordinator.runtime.dev import agent, directory, processes
 from coordinator.support import redaction
@@ -77,7 +78,8 @@ class _Run:
         try:
             file = contexts.path(os.environ)
             self._cleanup.enter_context(dev_servers.announce(file, own, runs_command=runs_command))
-            return not contexts.read(file).contexts and dev_servers.find(file) == own
+            has_other_system = os.environ.get(selection.SERVER) or contexts.read(file).contexts
+            return not has_other_system and dev_servers.find(file) == own
         except (errors.UsageError, OSError) as error:
             if not runs_command:
                 click.echo(f"warning: clients cannot discover this server: {redaction.reason(error)}", err=True)
