@@ -231,7 +231,7 @@ def take(watcher: watch.Watcher, hub: watch.WatchHub, state: mvcc.State, receive
     received += batch.events
     last = received[-1].item.mod_revision if received else 0
     assert last <= batch.revision <= state.revision
-    assert not watcher.has_pending or watcher._events[0].item.mod_revision > batch.revision
+    assert not watcher.has_pending or watcher._changes[0][0].item.mod_revision > batch.revision
 
 
 def test_a_watcher_slower_than_the_history_is_reset_and_its_memory_stays_bounded(
