@@ -22,13 +22,13 @@ from nodeagent.main import immortal, preload
 from nodeagent.supervision import fork_client, fork_protocol, process_title
 
 
-def fork_from_agent(directory: str) -> list[str] | None:
+def fork_from_agent(directory: str, *, immortalize: bool = True) -> list[str] | None:
     """Load the common code, and fork this process, which has not yet become the server agent. The child runs the fork
     server.
 
     The function returns None in the parent. Otherwise, it returns like `serve`.
     """
-    code = preload.import_shared_code(*preload.AGENT_MODULES)
+    code = preload.import_shared_code(*preload.AGENT_MODULES, immortalize=immortalize)
     try:
         control, remote = fork_client.socket_pair()
         pid = os.fork()
@@ -36,7 +36,7 @@ def fork_from_agent(directory: str) -> list[str] | None:
         return None  # the agent starts a fork server when it needs one
     if pid:
         remote.close()
-        fork_client.hand_over_fork_server(pid, control, stays=immortal.is_supported())
+        fork_client.hand_over_fork_server(pid, control, stays=immortalize and immortal.is_supported())
         return None
     control.close()
     with remote:

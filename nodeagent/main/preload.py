@@ -83,7 +83,7 @@ def _file_stamp(path: str) -> tuple[float, int, int]:
     return (status.st_ctime, status.st_ino, status.st_size)
 
 
-def import_shared_code(*optional: str) -> LoadedCodeSnapshot:
+def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSnapshot:
     """Import and initialize the code that worker processes have in common. The fork server calls this function
     once, so that the worker processes need not load the code themselves. The `optional` modules are
     loaded too, if they can be. Return a snapshot of the loaded files.
@@ -105,7 +105,8 @@ def import_shared_code(*optional: str) -> LoadedCodeSnapshot:
     files = filter(None, (vars(module).get("__file__") for module in list(sys.modules.values())))
     code = LoadedCodeSnapshot([sys.executable, *files], sys.path, _start_time())
     gc.collect()
-    immortal.mark_all()
+    if immortalize:  # takes up to half a second
+        immortal.mark_all()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
     if sys.version_info < (3, 12):  # later versions do not count the references to attribute names
         sys._clear_type_cache()  # noqa: SLF001 replacing an entry would write to the name that it held

@@ -24,7 +24,7 @@ from typing import NoReturn
 from coordinator.support import syscalls
 from nodeagent.supervision import fork_protocol, process_title
 
-COMMAND = "server-agent"
+COMMAND, DEV_COMMAND = "server-agent", "dev-agent"
 COMMAND_LINE = "coordinator.cli.main"
 """The module that reports errors. The agent loads it only after an error, because it needs almost 2 MiB."""
 _NOT_RESTORABLE = re.compile(r"PYTHON(?!DONTWRITEBYTECODE$|UNBUFFERED$)|LD_|GLIBC_|MALLOC_|OPENSSL_|CRYPTOGRAPHY_|$")
@@ -33,12 +33,12 @@ _PROCESS_NAME = pathlib.Path("/proc/self/comm")
 _STREAMS = (0, 1, 2)
 
 
-def restart(directory: pathlib.Path, options: Mapping[str, object], *, is_plain: bool = False) -> None:
+def restart(directory: pathlib.Path, options: Mapping[str, object], command: str = COMMAND) -> None:
     """Replace this process with a fresh interpreter that passes `options` to `run_server.start`. Return if that is not
-    possible. `is_plain` says that the command line sets up nothing that a fresh interpreter would lose.
+    possible. The agent of `tiercast dev` passes `DEV_COMMAND`, which prefers a quick start to the most shared memory.
     """
     with contextlib.suppress(OSError):
-        if not ((is_plain or _is_plain_command()) and _can_reexec()):
+        if not ((command == DEV_COMMAND or _is_plain_command()) and _can_reexec()):
             return
         name = os.fsdecode(_PROCESS_NAME.read_bytes().removesuffix(b"\n"))
         with os.fdopen(syscalls.memfd_create(COMMAND), "w", encoding="ascii") as file:
@@ -47,7 +47,7 @@ def restart(directory: pathlib.Path, options: Mapping[str, object], *, is_plain:
             os.set_inheritable(file.fileno(), True)
             blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # or Ctrl-C prints a traceback
             try:
-                _execute(directory, file.fileno())
+                _execute(command, directory, file.fileno())
             finally:
                 signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
@@ -66,12 +66,12 @@ def _can_reexec() -> bool:
     )
 
 
-def _execute(directory: pathlib.Path, descriptor: int) -> NoReturn:
+def _execute(command: str, directory: pathlib.Path, descriptor: int) -> NoReturn:
     """Execute the fresh interpreter, with room for the command lines and environments of the agent and the workers."""
     worker_bytes = len(os.fsencode(directory.resolve()) + os.fsencode(directory)) + len(fork_protocol.RESERVE)
     argv_bytes = sum(len(os.fsencode(word)) + 1 for word in sys.orig_argv)
     environment_bytes = sum(len(name) + len(value) + 2 for name, value in os.environb.items())
-    argv = fork_protocol.argv(COMMAND, str(directory), str(descriptor), "_" * max(worker_bytes, argv_bytes))
+    argv = fork_protocol.argv(command, str(directory), str(descriptor), "_" * max(worker_bytes, argv_bytes))
     environment = {**fork_protocol.ENVIRONMENT, "RESERVE": "_" * max(worker_bytes, environment_bytes)}
     os.execve(argv[0], argv, environment)  # noqa: S606 this interpreter, with fixed arguments
 
