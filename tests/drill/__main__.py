@@ -6,18 +6,14 @@ promise was broken, and 2 if a step could not be carried out. In both cases, the
 
 import argparse
 import json
-import os
 import pathlib
 import shutil
 import sys
 import tempfile
 
 from tests.drill import chain as chains
-from tests.drill import play
+from tests.drill import network, play
 from tests.support import installation, seeds
-
-_NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-_INIT = ["bash", "-c", '"$@"; exit', "init"]  # the first process of the namespace collects the orphans
 
 
 def main():
@@ -34,8 +30,7 @@ def main():
     parser.add_argument("--verbose", action="store_true", help="print every command and its output")
     options = parser.parse_args()
     program = options.program or installation.command()  # a first build needs the network
-    if os.getppid() != 1 or os.getpid() > 100:
-        os.execvp("unshare", [*_NAMESPACES, *_INIT, *sys.orig_argv])
+    network.restart_in_own_namespaces()
     if options.seed is None:
         options.seed = seeds.draw() if options.replay is None else 1
     root = pathlib.Path(tempfile.mkdtemp(prefix="drill-"))

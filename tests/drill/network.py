@@ -5,12 +5,22 @@ has to be removed.
 """
 
 import ctypes
+import os
 import pathlib
 import subprocess
+import sys
 
 HEAD_OFFICE = "hq"
 BACKBONE = "backbone"
 _CLONE_NEWNET = 0x40000000
+_NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+_INIT = ["bash", "-c", '"$@"; exit', "init"]  # the first process of the namespace collects the orphans
+
+
+def restart_in_own_namespaces():
+    """Run this program again in namespaces that end with it, unless it already runs there."""
+    if os.getppid() != 1 or os.getpid() > 100:
+        os.execvp("unshare", [*_NAMESPACES, *_INIT, *sys.orig_argv])
 
 
 def address(site, number):

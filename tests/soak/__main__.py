@@ -47,7 +47,7 @@ def main(words: Sequence[str]) -> int:
         if left <= 0:
             break
         print(f"playing seed {seed}", flush=True)
-        one = _round(suite, name, seed)
+        one = _round(suite, name, seed, left)
         print(f"seed {one.seed}: {one.seconds:.0f} s, {left - one.seconds:.0f} s left; {_words(one.counts)}")
         for sentence in one.violations:
             print(f"  VIOLATION {sentence}", file=sys.stderr)
@@ -60,13 +60,13 @@ def main(words: Sequence[str]) -> int:
     return 1 if any(one.violations for one in done) else 0
 
 
-def _round(suite: rounds.Suite, name: str, seed: int) -> rounds.Round:
+def _round(suite: rounds.Suite, name: str, seed: int, left_s: float) -> rounds.Round:
     base = PLAYED / f"{name}-{seed}"
     shutil.rmtree(base, ignore_errors=True)
     base.mkdir()
     begun = time.monotonic()
     with installation.used_by_clusters():
-        one = suite.play(seed, base)
+        one = suite.play(seed, base, left_s) if suite.is_one_round else suite.play(seed, base)
     one = msgspec.structs.replace(one, seconds=round(time.monotonic() - begun, 1))
     _note(name, msgspec.json.encode(one))
     if not one.violations:

@@ -12,10 +12,10 @@ from tests.soak import rounds
 from tests.support import release_builds
 
 
-def play(seed, base):
+def play(seed, base, module="tests.drill", options=()):
     release_builds.download_wheels()
     report, program = base / "report.json", os.environ.get("TIERCAST_DRILL_PROGRAM")
-    command = [sys.executable, "-m", "tests.drill", "--seed", str(seed), "--report", str(report)]
+    command = [sys.executable, "-m", module, *options, "--seed", str(seed), "--report", str(report)]
     code = subprocess.run([*command, *(("--program", program) if program else ())], check=False).returncode
     if not report.exists():
         return rounds.Round(seed, 0.0, {}, (f"the drill exited with code {code} and wrote no report",))

@@ -4,7 +4,6 @@ Law: a round is whole or was not played; whole numbers of all rounds add up, of 
 largest counts; of times, the median and the worst.
 """
 
-import pathlib
 import statistics
 from collections.abc import Callable, Iterable, Mapping
 
@@ -29,7 +28,9 @@ class Suite(msgspec.Struct, frozen=True):
     """`play` gets a seed and an empty directory on a real disk, which is kept where something was wrong."""
 
     what: str
-    play: Callable[[int, pathlib.Path], Round]
+    play: Callable[..., Round]
+    is_one_round: bool = False
+    """Whether `play` also gets the remaining seconds, because what it looks for needs one long-lived system."""
 
 
 def total(rounds: Iterable[Round]) -> dict[str, float]:

@@ -7,6 +7,8 @@ from tests.soak import rounds
 
 SUITES: Final = {
     "chain": "tests.soak.chain:SUITE",
+    "keys": "tests.soak.keys:SUITE",
+    "keys-etcd": "tests.soak.keys:IN_ETCD",
     "ageing": "tests.soak.ageing:SUITE",
     "ceilings": "tests.soak.ceilings:SUITE",
     "store": "tests.soak.store:SUITE",

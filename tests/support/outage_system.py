@@ -158,6 +158,9 @@ class Monitor:
 class System:
     """The running servers."""
 
+    within_s = conditions.EFFECT_S
+    """The deadline of each step of the start."""
+
     def __init__(self, small: Mapping[str, int], planted: str = "", *, in_etcd: bool = False) -> None:
         """`small` names servers with a disk of their own, of so many MiB; `planted` is run by every Python there."""
         self.etcd: etcd_cluster.Cluster | None = None
@@ -201,6 +204,7 @@ class System:
             return []
         hosts = {name: self.network.hosts[name] for name in MICS}
         flags = ["--unsafe-no-fsync"]  # its members never lose their power, and share the disk of this machine
+        flags += ["--bcrypt-cost", "4"]  # so that a login is quick on a busy machine
         made = etcd_cluster.Cluster(self.world.root / "etcd", hosts, tls=True, flags=flags, quick=False)
         self.etcd = made
         made.inside = self.network.inside()
@@ -232,13 +236,13 @@ class System:
         self.run("server", "init", *words, "--dir", first)
         self.world.inside[""] = self.world.inside[OPERATOR]
         self.world.start("c1")
-        conditions.until(lambda: self.world.run("status").code == 0, "the API answers")
+        conditions.until(lambda: self.world.run("status").code == 0, "the API answers", self.within_s)
         for name in list(SITES)[1:]:
             identity = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(identity))
             self.world.start(name, identity)
         self.apply("one", mics=1)
-        conditions.until(self.converged, "one MIC")
+        conditions.until(self.converged, "one MIC", self.within_s)
         self.run("server", "stop", "--dir", first)
         self.world.shells.pop("c1").wait()
         members = str(self.world.root / "members")
@@ -248,9 +252,9 @@ class System:
             join = ["store", "join", members, "--dir", str(self.world.directory(name))]
             self.world.launch(f"join-{name}", [*self.world.inside[name], cluster.command(), *join])
         self.world.start("c1")
-        conditions.until(lambda: self.world.run("status").code == 0, "the API answers again")
+        conditions.until(lambda: self.world.run("status").code == 0, "the API answers again", self.within_s)
         self.apply("three")
-        conditions.until(self.converged, "three MICs")
+        conditions.until(self.converged, "three MICs", self.within_s)
         servers = [f"https://{hosts[name]}:8443" for name in MICS]
         self.run("context", "servers", *servers)
 

@@ -1,0 +1,106 @@
+"""The faults of the drill for keys. A fault has ended when its function returns, but the system may not have recovered.
+
+No fault touches the shop on n1 or separates it from nginx, so a healthy instance always exists.
+"""
+
+import functools
+import os
+import pathlib
+import signal
+import time
+
+from tests.drill import network
+from tests.drill.keys import system as systems
+from tests.support import outage_system
+
+CUT_S = (3.0, 11.0)
+WEB_PORT = 8443
+UNCONFIRMED = 6  # the exit code
+
+
+def _active_server(system):
+    return system.wait(system.active_server, "an active coordinator")
+
+
+def _choose(system, rng, kind):
+    """Return a role and its server. The clients prefer the first web role, and the branch its first relay."""
+    if kind == "ic":
+        return "ic1", "n1"
+    server = _active_server(system) if kind == "mic" else rng.choice(("c1", *outage_system.MICS))
+    return f"{kind}{server[1]}", server
+
+
+def _kill(system, process):
+    pid = system.wait(lambda: system.find_processes().get(process), f"a process of {process}")
+    os.kill(pid, signal.SIGKILL)
+    system.wait(lambda: system.find_processes().get(process, pid) != pid, f"a new {process}")
+
+
+def restart(kind, system, rng):
+    """A restart may stay unconfirmed, because the confirmation can depend on the restarted role."""
+    role, _server = _choose(system, rng, kind)
+    system.wait(lambda: system.world.run("restart", role).code in {0, UNCONFIRMED}, f"a restart of {role}")
+
+
+def restart_server(system, _rng):
+    server = _active_server(system)
+    system.run("server", "stop", "--dir", str(system.world.directory(server)))
+    system.world.shells.pop(server).wait()
+    system.world.start(server)
+
+
+def kill(kind, system, rng):
+    _kill(system, _choose(system, rng, kind))
+
+
+def kill_shop(system, _rng):
+    _kill(system, ("program", "n2"))
+
+
+def cut_power(system, _rng):
+    """The active coordinator's machine loses all processes, including its member of etcd."""
+    server = _active_server(system)
+    system.world.cut_power([server])
+    if system.etcd is not None:
+        system.etcd.kill(server)
+    time.sleep(CUT_S[0])
+    if system.etcd is not None:
+        system.etcd.start(server)
+    system.world.start(server)
+
+
+def cut_off_coordinator(system, rng):
+    server = _active_server(system)
+    system.network.unplug(server)
+    time.sleep(rng.uniform(*CUT_S))
+    system.network.plug(server)
+
+
+def cut_off_relays(system, rng):
+    """The branch loses its line, and with it the program that runs there."""
+    pairs = [(near, far) for near in systems.BRANCH for far in outage_system.MICS]
+    system.network.cut([*pairs, *((far, near) for near, far in pairs)])
+    time.sleep(rng.uniform(*CUT_S))
+    system.network.heal()
+
+
+def cut_off_web_role(system, rng):
+    namespace = pathlib.Path(system.network.space(_choose(system, rng, "ws")[1])).name
+    network.block_port(namespace, WEB_PORT, system.network.hosts.values())
+    time.sleep(rng.uniform(*CUT_S))
+    network.block_port(namespace, WEB_PORT, ())
+
+
+FAULTS = {
+    **{
+        f"{action.__name__} {noun}": functools.partial(action, kind)
+        for action in (restart, kill)
+        for kind, noun in (("mic", "the coordinator"), ("ic", "a relay"), ("ws", "a web role"))
+    },
+    "restart the coordinator's server": restart_server,
+    "cut off the coordinator": cut_off_coordinator,
+    "cut off the relays": cut_off_relays,
+    "cut off a web role": cut_off_web_role,
+    "cut the coordinator's power": cut_power,
+    "kill a shop": kill_shop,
+}

@@ -1,0 +1,177 @@
+"""Plays the drill for keys on a running system: a first count, the faults, a calm period, and a second count.
+
+Invariant: no check depends on speed. The drill waits for each state, and plays every fault at least once.
+"""
+
+import collections
+import json
+import pathlib
+import random
+import time
+
+from coordinator.client import api_client, key_requests
+from tests.drill.keys import balancers, checks, faults
+from tests.drill.keys import system as systems
+from tests.support import conditions, outage_system
+
+PROGRAMS = {"blocking": (outage_system.OPERATOR, "n1"), "asyncio": ("n2", "n2")}
+"""The machine on which each program runs, and the server whose local socket it uses."""
+CALM_SHARE = 0.2
+"""The last part of the time has no faults, because a restart hides what a process has leaked."""
+LIST_GRACE_S = 20.0
+"""The manual promises that the coordinator lists the programs of a silent server for this long."""
+SHOWN = 3  # violations of one check
+
+
+class Drill:
+    def __init__(self, system, python, seed):
+        self.system, self.python, self.seed = system, python, seed
+        self.folder = system.world.root / "programs"
+        self.balancers = [balancers.Balancer(system, machine) for machine in ("n1", outage_system.OPERATOR)]
+        self.programs, self.violations, self.counts = {}, [], collections.Counter()
+        self.outages = []
+        """The name and the start of each fault, and the time at which the system had recovered."""
+        self._started_at = time.monotonic()
+
+    def play(self, seconds):
+        try:
+            self._start()
+            before = self._count_at_rest()
+            (self.folder / "rest").unlink()
+            self._inject_faults(seconds * (1 - CALM_SHARE))
+            self._say("no more faults")
+            time.sleep(seconds * CALM_SHARE)
+            self._check_levels(*before)
+            self._check_journals()
+        except conditions.NotReachedError as error:
+            self.violations.append(str(error))
+        finally:
+            for balancer in self.balancers:
+                balancer.close()
+        self._check_requests()
+        for file in self.folder.glob("*.status"):
+            self.violations += json.loads(file.read_bytes())["violations"]
+
+    def _say(self, text):
+        print(f"{time.monotonic() - self._started_at:5.0f} s  {text}", flush=True)
+
+    def _start(self):
+        world = self.system.world
+        self.folder.mkdir()
+        for name, (machine, server) in PROGRAMS.items():
+            settings = {"name": name, "server": server, "seed": self.seed, "folder": str(self.folder)}
+            settings |= {"directory": str(world.directory(server)), "document": str(self.system.document)}
+            (file := self.folder / f"{name}.json").write_text(json.dumps(settings), encoding="utf-8")
+            source = pathlib.Path(__file__).with_name("program.py")
+            world.launch(name, [*world.inside[machine], str(self.python), "-B", str(source), str(file)])
+            self.programs[name] = world.helpers[-1]
+        for balancer in self.balancers:
+            balancer.start()
+        self._wait_for_recovery("start")
+        for balancer in self.balancers:
+            balancer.open()
+
+    def _statuses(self):
+        return {name: json.loads((self.folder / f"{name}.status").read_bytes()) for name in PROGRAMS}
+
+    def _rounds(self):
+        statuses = self._statuses().items()
+        return {(name, workload): count for name, status in statuses for workload, count in status["rounds"].items()}
+
+    def _wait_for_recovery(self, stamp):
+        """Wait until all servers are ready, both files are current, and every workload has finished a round."""
+        system, before = self.system, self.system.wait(self._rounds, "the programs start")
+        body = json.dumps({"key": balancers.STAMP, "value": stamp}).encode()
+        system.wait(lambda: system.call(api_client.post(f"{key_requests.KV}/put", body, f"stamp-{stamp}")), "a write")
+        system.wait(system.is_whole, "all servers are ready")
+        for balancer in self.balancers:
+            system.wait(lambda one=balancer: one.serves(stamp), f"{balancer.name} has the new key and both shops")
+
+        def stuck():
+            return [workload for workload, count in self._rounds().items() if count <= before.get(workload, 0)]
+
+        system.wait(lambda: not stuck(), lambda: f"these workloads finish a round: {stuck()}")
+
+    def _inject_faults(self, seconds):
+        rng, end = random.Random(self.seed), time.monotonic() + seconds
+        while True:
+            for name in rng.sample(list(faults.FAULTS), len(faults.FAULTS)):
+                if len(self.outages) >= len(faults.FAULTS) and time.monotonic() > end:
+                    return
+                self._say(name)
+                stamp = f"fault{len(self.outages)}"
+                self.system.write_document(stamp)
+                self.outages.append([name, time.monotonic(), float("inf")])
+                faults.FAULTS[name](self.system, rng)
+                self._wait_for_recovery(stamp)
+                self.outages[-1][2] = time.monotonic()
+                self.counts["faults"] += 1
+
+    def _count_processes(self):
+        pids = {(role.rstrip("0123"), server): pid for (role, server), pid in self.system.find_processes().items()}
+        pids |= {(f"the {name} program", PROGRAMS[name][0]): one.pid for name, one in self.programs.items()}
+        pids |= {(f"kv render for {one.name}", one.machine): one.render.pid for one in self.balancers}
+        return {process: systems.count_process(pid) for process, pid in pids.items()}
+
+    def _count_at_rest(self):
+        """Let the workloads finish their rounds, and return the counts of the store and of the processes."""
+        (self.folder / "rest").touch()
+
+        def busy():
+            return [(name, workload) for name, status in self._statuses().items() for workload in status["busy"]]
+
+        self.system.wait(lambda: not busy(), lambda: f"these workloads finish their round: {busy()}")
+        counts = self.system.wait(lambda: (self.system.count_store(), self._count_processes()), "the counts")
+        self._say(", ".join(f"{noun}: {count}" for noun, count in counts[0].items()))
+        return counts
+
+    def _check_levels(self, store, processes):
+        """What an outage has left behind may take a while to expire."""
+        self._count_at_rest()
+        grown = ["the counts cannot be read"]
+
+        def is_level():
+            grown[:] = checks.grown_store(store, self.system.count_store(), len(self.outages))
+            grown.extend(checks.grown_processes(processes, self._count_processes()))
+            return not grown
+
+        try:
+            self.system.wait(is_level, "level counts")
+        except conditions.NotReachedError:
+            self.violations += grown
+
+    def _check_journals(self):
+        written = max(status["written"] for status in self._statuses().values())
+        self.system.wait(
+            lambda: all(status["watched"] >= written for status in self._statuses().values()),
+            f"both watches reach revision {written}",
+        )
+        operations, holds, batches, calls = [], [], {name: [] for name in PROGRAMS}, collections.Counter()
+        for name, status in self._statuses().items():
+            calls.update(status["calls"])
+            self.counts["calls that failed in an outage"] += status["outages"]
+            lines = {"operation": operations, "hold": holds, "batch": batches[name]}
+            for line in (self.folder / f"{name}.journal").read_bytes().split(b"\n")[:-1]:
+                kind, *fields = json.loads(line)
+                lines[kind].append(checks.to_operation(*fields) if kind == "operation" else fields)
+        self.violations += checks.unused_calls(calls)
+        self.violations += checks.nonlinearizable(operations)[:SHOWN] + checks.overlaps(holds)[:SHOWN]
+        for watch in batches.values():
+            self.violations += checks.gaps(watch, operations)[:SHOWN]
+            self.counts["watched changes"] += sum(len(events) for _, is_reset, events in watch if not is_reset)
+            self.counts["resets of watches"] += sum(is_reset for _, is_reset, _ in watch[1:])
+        self.counts.update({"calls": calls.total(), "operations on registers": len(operations), "holds": len(holds)})
+
+    def _check_requests(self):
+        """The coordinator's list may be empty only once an outage has lasted longer than the manual promises."""
+        for balancer in self.balancers:
+            self.counts["requests to nginx"] += balancer.requests
+            failed = collections.Counter()
+            for failed_at, cause in balancer.failures:
+                name, start, end = next((one for one in reversed(self.outages) if one[1] < failed_at), ("start", 0, 0))
+                if not balancer.is_local and start + LIST_GRACE_S < failed_at < end:
+                    self.counts["failed requests in outages above 20 s"] += 1
+                else:
+                    failed[name, cause] += 1
+            for (name, cause), count in failed.items():
+                self.violations.append(f"{count} requests to {balancer.name} failed with {cause} after `{name}`")

@@ -1,0 +1,22 @@
+"""Two minutes of the drill for keys, with every fault at least once."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.drill.keys import faults
+
+
+@pytest.mark.root
+@pytest.mark.programs
+@pytest.mark.timeout(1500)
+def test_keys_locks_and_watches_keep_their_guarantees_through_every_fault(tmp_path, pytestconfig):
+    report = tmp_path / "report.json"
+    command = [sys.executable, "-m", "tests.drill.keys", "--seed", "1", "--seconds", "120", "--report", report]
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    counts = json.loads(report.read_text())["counts"]
+    assert counts["faults"] >= len(faults.FAULTS)
+    assert all(counts[name] for name in ("operations on registers", "holds", "watched changes", "requests to nginx"))
