@@ -61,18 +61,24 @@ class Lease:
         self._api = api.on(runtimes.BLOCKING)
         self._process = ownership.current_process()
         self.ttl_s = ttl_s
-        self._until = _now() + ttl_s
-        self.id = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl_s})).as_(kv.Lease).lease
+        try:
+            await self._request_grant(api)
+        except errors.NotFoundError:  # an outage has delayed the response until the lease had expired
+            await self._request_grant(api)
         self._ended = threading.Event()
         self._stops_renewing = threading.Event()
         """Ends the thread of the renewals. That thread would delay the revocation if it were woken before."""
         self._guarded: tuple[str, int] | None = None
         self._check_due = self._took_s = 0.0
         self._updating = threading.Lock()
-        if self._until - _now() < ttl_s / 2:  # the grant took long, so most of that time was not the lease's
-            self._until = _now() + ttl_s
-            await api.submit(f"{key_requests.KV}/leases/{self.id}/keepalive")
         threading.Thread(target=self._keep_alive, name=f"tiercast lease {self.id}", daemon=True).start()
+
+    async def _request_grant(self, api: transport.Transport) -> None:
+        self._until = _now() + self.ttl_s
+        self.id = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": self.ttl_s})).as_(kv.Lease).lease
+        if self._until - _now() < self.ttl_s / 2:  # the grant took long, so most of that time was not the lease's
+            self._until = _now() + self.ttl_s
+            await api.submit(f"{key_requests.KV}/leases/{self.id}/keepalive")
 
     @property
     def is_inherited(self) -> bool:
@@ -314,8 +320,8 @@ class Lock:
         queue, wait briefly before returning False.
         """
         try:
-            if self._lease is None or not self._lease.alive:
-                await self._join(api)
+            if (self._lease is None or not self._lease.alive) and not await self._join(api):
+                return False
             queued, revision = await key_requests.read_queue(api.send, self._name, self.revision)
             self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
             wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
@@ -361,19 +367,23 @@ class Lock:
             raise transport.to_typed_error(error) from None
         return None if answer is None else answer.as_(kv.Turn).first
 
-    async def _join(self, api: transport.Transport) -> None:
+    async def _join(self, api: transport.Transport) -> bool:
+        """Join the lock's queue. Return False if an outage has outlasted the new lease."""
         await self.leave(api.runtime)
         lease = await Lease.grant(api, self._ttl_s)
         self.key = key_requests.queue_key(self._name, lease.id, self._limit)
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
             self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision
-        except BaseException:
+        except BaseException as error:
             with contextlib.suppress(runtimes.Interrupted):  # a thread continues
                 await lease.end(api.runtime)
+            if isinstance(error, errors.NotFoundError):
+                return False
             raise
         lease.guard(self.key, self.revision)
         self._lease = lease
+        return True
 
     def release(self) -> None:
         """Release the lock if this client holds it, or stop waiting for the lock otherwise."""

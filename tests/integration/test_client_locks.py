@@ -11,10 +11,10 @@ import pytest
 
 import tiercast
 from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator.apitypes import base, kv
 from coordinator.client import time_limits
 from tests.support import conditions, direct_world, idle_time, manual
-from tiercast import aio, leases, rollouts
+from tiercast import aio, leases, rollouts, transport
 
 pytestmark = pytest.mark.integration
 on_both_paths = pytest.mark.parametrize("path", ["direct", "https"])
@@ -97,6 +97,39 @@ def test_a_timeout_of_zero_takes_a_free_lock(system, path, is_asyncio):
     client, held = system.client(path=path), []
     hold(client, is_asyncio, lambda one: one.lock("free", timeout=0), lambda: held.extend(client.get_prefix("free/")))
     assert len(held) == 1
+
+
+@with_both_clients
+def test_a_lock_is_acquired_although_its_first_lease_ends_before_the_key_is_written(system, monkeypatch, is_asyncio):
+    """An outage that begins between the two requests can outlast the lease."""
+    client, grant, granted, held = system.client(), leases.Lease.grant, [], []
+
+    async def grant_and_lose_the_first(api, ttl_s):
+        granted.append(lease := await grant(api, ttl_s))
+        if len(granted) == 1:
+            await lease.end(api.runtime)
+        return lease
+
+    monkeypatch.setattr(leases.Lease, "grant", grant_and_lose_the_first)
+    hold(client, is_asyncio, lambda one: one.lock("late"), lambda: held.extend(client.get_prefix("late/")))
+    assert [item.lease for item in held] == [granted[1].id]
+
+
+def test_a_lease_that_has_ended_before_its_grant_is_answered_is_replaced(system, monkeypatch):
+    client, submit, now, lost = system.client(), transport.Transport.submit, leases._now, []
+
+    async def answer_the_first_grant_late(api, path, body=None):
+        answer = await submit(api, path, body)
+        if path.endswith("/leases") and not lost:
+            lost.append(answer.as_(kv.Lease).lease)
+            await submit(api, f"{path}/{lost[0]}/revoke")
+        return answer
+
+    monkeypatch.setattr(transport.Transport, "submit", answer_the_first_grant_late)
+    monkeypatch.setattr(leases, "_now", lambda: now() + 600 * len(lost))
+    with client.lease(600) as lease:
+        assert lease.alive
+        assert lease.id != lost[0]
 
 
 @on_both_paths
