@@ -95,7 +95,7 @@ class _Run:
             else "Clients do not choose this server by default. To use it, export these variables:"
         )
         exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
-        no_etcd = "The etcd API is closed, because the extra `etcd-api` is not installed.\n"
+        no_etcd = "The etcd API is closed. To open it, run `pip install '.[etcd-api]'` in the checkout.\n"
         return (
             f"ready: a development server runs at {own.servers[0]}\n\n{advice}\n\n{exports}\n"
             f"{'' if 'ETCDCTL_ENDPOINTS' in variables else no_etcd}"
