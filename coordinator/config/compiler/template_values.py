@@ -181,7 +181,10 @@ def to_output(value: object) -> str:
         return str(value)
     if value is None:
         cause = template_warnings.CURRENT.get().cause_of_none
-        raise jinja2.TemplateRuntimeError(f"an expression evaluates to none, so there is no value to insert{cause}")
+        raise HintedError(
+            f"an expression evaluates to none, so there is no value to insert{cause}",
+            "the filter `default` does not replace none or JSON's null; write `1 if x is none else x`",
+        )
     if not isinstance(value, dict | list | tuple):
         raise HintedError(
             "this value cannot be printed; only text, numbers, booleans, lists and maps can",

@@ -469,3 +469,19 @@ def test_the_role_in_the_manual_validates_without_a_warning():
     role = source_documents.parse(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
     result = source_documents.check(role, "structure: {hq: {hq1: [mic1, dc1, ws1, ic1, upstreams]}}")
     assert result.findings == ()
+
+
+def test_a_json_null_draws_a_hint_that_works():
+    with pytest.raises(template.TemplateError) as raised:
+        render("{{ (key('a') | fromjson).w | default(1) }}", a=b'{"w": null}')
+    assert "is none else" in raised.value.hint
+    text = '{% set data = key("a") | fromjson %}{{ 1 if data.get("w") is none else data.w }}'
+    assert [render(text, a=value).text for value in (b'{"w": null}', b"{}", b'{"w": 0}')] == ["1", "1", "0"]
+
+
+def test_a_leading_slash_beside_a_key_prefix_draws_a_hint(cli):
+    (cli.folder / "t.j2").write_text("{{ dirs('/svc') | join }}")
+    cli.system.answers[Verb.KV_GET] = errors.NotAllowedError("keys under '/svc/' cannot be read")
+    result = cli.render("--key-prefix", "/kv//")
+    assert result.exit == 9
+    assert "write 'svc/' in the template" in result.stderr

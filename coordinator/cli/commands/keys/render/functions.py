@@ -6,6 +6,7 @@ from typing import Any, Protocol
 import jinja2
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import services
 from coordinator.cli.commands.keys.render import key_index, snapshot
 from coordinator.config import findings
@@ -105,7 +106,13 @@ class Functions:
         return self._results[call]
 
     def _fetch(self, selection: snapshot.Selection) -> snapshot.Values:
-        values = self._reader.read_keys(selection)
+        try:
+            values = self._reader.read_keys(selection)
+        except errors.NotAllowedError as error:
+            if self._key_prefix == snapshot.USER_KEYS or selection.name.startswith(snapshot.USER_KEYS):
+                raise
+            hint = f"--key-prefix applies only to relative names, so write {selection.name[1:]!r} in the template"
+            raise errors.NotAllowedError(error.message, hint=hint) from error
         _extend_limits(len(values), sum(map(len, values.values())))
         return values
 
