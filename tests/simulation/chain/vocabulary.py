@@ -96,7 +96,7 @@ KEYS = {
         "address": UNUSED,
         **_all(NOT_SIMULATED, "exec after http notify done timeout failures restart_after"),
     },
-    "Stop": {**_all(STEP, "timeout scope"), "signal": UNUSED},
+    "Stop": {**_all(STEP, "timeout scope delay"), "signal": UNUSED},
     "Sandbox": _all(STEP, "no_new_privileges private_tmp read_only_system"),
     "RestartWhen": _all(STEP, "exec give_up"),
     "Secret": {**_all(STEP, "from generate environment"), "pin": UNUSED},
@@ -129,6 +129,7 @@ OPTIONS = {
     "--replace": (True,),
     **_all(STEP, "--wait --stage-time --prepare --prepared --withdraw --allow-removals --server"),
     **_all(DISPLAY, "--timeout --message --yes --dry-run --context --output --help --help-all"),
+    "--add-coordinators": "it rejects a written document, and the chain has one",
     **_all(UNUSED, "--draft --if-revision --step --strand --to"),
 }
 """The options of `apply` and `rollback`. An option with values must also work for `secret put`."""
