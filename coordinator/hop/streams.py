@@ -158,14 +158,18 @@ async def read_preface(connected: socket.socket, service: Service) -> None:
 async def accept_tls(
     connected: socket.socket, service: Service, context: ssl.SSLContext
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Perform the server's side of the TLS handshake, which follows the preface. The caller sets the timeout."""
+    """Perform the server's side of the TLS handshake, which follows the preface. The caller sets the timeout.
+
+    The transport gets its own descriptor, because the listener closes `connected` as soon as the handler returns, when
+    the transport may still be closing TLS. Otherwise, the next socket with that number would be unusable in asyncio.
+    """
     loop, reader = (
         asyncio.get_running_loop(),
         asyncio.StreamReader(min(2 * service.message_bytes, BUFFER_BYTES)),
     )
     protocol = asyncio.StreamReaderProtocol(reader)
     transport, _ = await loop.connect_accepted_socket(
-        lambda: protocol, connected, ssl=context, ssl_handshake_timeout=limits.HELLO_S
+        lambda: protocol, connected.dup(), ssl=context, ssl_handshake_timeout=limits.HELLO_S
     )
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 

@@ -200,3 +200,19 @@ async def test_a_stream_separates_messages_that_arrive_together_or_in_parts(tree
         received = [await own.receive() for _ in sent]
     await listener.close("the test has ended")
     assert received == sent
+
+
+async def test_a_stream_that_is_still_closing_does_not_disturb_the_next_connection(tree):
+    class Rejects:
+        async def attend(self, connected, until):
+            with contextlib.closing(await streams.accept(connected, until, tree.coordinator.uplink.own)) as stream:
+                await stream.send(b"no")
+
+    listener = await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=Rejects())
+    own = tree.artifact_cache("n2").uplink.own
+    for _ in range(20):  # the descriptors of earlier connections are used again
+        with contextlib.closing(await streams.dial("127.0.0.1", listener.port, own)) as stream:
+            assert await stream.receive() == b"no"
+            with pytest.raises(errors.UnreachableError):
+                await stream.receive()
+    await listener.close("the test has ended")

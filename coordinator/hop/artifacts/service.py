@@ -7,7 +7,6 @@ Invariants:
 - A connection keeps at most one chunk in memory.
 """
 
-import asyncio
 import functools
 import os
 import socket
@@ -103,7 +102,6 @@ class Service:
                     await self._serve(stream)
                 finally:
                     stream.close()
-                    await asyncio.sleep(0)  # lets the transport release the socket before the listener closes it
             except (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError) as error:
                 _LOG.debug("an artifact connection ended", reason=redaction.reason(error))
             finally:

@@ -146,8 +146,6 @@ async def accept(connected: socket.socket, until: float, own: link.LocalCredenti
         raise
     finally:
         stream.abort()
-        with anyio.CancelScope(shield=True):
-            await asyncio.sleep(0)  # lets the transport release the socket before the listener closes it
 
 
 @contextlib.asynccontextmanager
