@@ -188,7 +188,8 @@ def store_commands_for(layout: settings.ServerDirectoryLayout) -> StoreCommands:
     """
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
-            f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"
+            f"{layout.root} is not a server directory",
+            hint="run this command on a coordinator's machine, and specify the server's directory with --dir",
         )
     return StoreCommands(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)))
 
