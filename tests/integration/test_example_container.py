@@ -90,8 +90,8 @@ def world():
 def reboot_offline(world):
     """Cut the power of both servers, and start only the branch again."""
     podman = world.podman
-    containers = podman("ps", "--quiet").split()
-    details = podman("inspect", "--format={{.State.Pid}} {{.NetworkSettings.SandboxKey}}", *containers)
+    running = podman("ps", "--quiet").split()
+    details = podman("inspect", "--format={{.State.Pid}} {{.NetworkSettings.SandboxKey}}", *running)
     world.cut_power(["c1", "n1"])
     cleanup.sweep(podman.folder)
     for process, network in map(str.split, details.splitlines()):
