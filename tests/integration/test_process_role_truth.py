@@ -144,6 +144,15 @@ async def test_a_one_off_program_is_ready_once_it_has_succeeded_and_not_before(t
         assert (await node.reaches("ready")).roles[0].code == "done"
 
 
+def test_a_new_stop_delay_does_not_run_a_finished_program_again():
+    before = process_params.ProcessParams(command=("migrate",), restart="on-failure")
+    after = process_params.ProcessParams(
+        command=("migrate",), restart="on-failure", stop=process_params.Stop(delay="5s")
+    )
+    digests = {finished._params_digest(types.SimpleNamespace(params=params)) for params in (before, after)}
+    assert len(digests) == 1
+
+
 def test_an_upgrade_does_not_run_a_finished_program_again():
     """The digest is the one that release 0.2.0 stored for these parameters."""
     params = process_params.ProcessParams(command=("migrate",), restart="on-failure")

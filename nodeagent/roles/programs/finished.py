@@ -58,6 +58,7 @@ def _params_digest(target: program.Program) -> bytes:
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
+    del values["stop"]["delay"]  # like the quiet parameters, the delay never restarts a program
     for path, feature in features.newer_features("parameter", "process", MARKS_SINCE):
         if not feature.matching:
             _drop_if_unset(values, path.split("."))
