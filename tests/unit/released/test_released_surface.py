@@ -64,6 +64,7 @@ def test_a_change_that_breaks_a_caller_is_reported(change: Callable[[Any], objec
     assert any(named in line for line in reported(change)), reported(change)
 
 
+@pytest.mark.timeout(300)  # it compares the whole surface with that of every release
 def test_commands_routes_schema_and_role_contract_of_every_release_are_still_offered() -> None:
     declared = surface.static(str(pathlib.Path(sys.executable).with_name("tiercast")))
     for release in releases.ALL:
