@@ -97,8 +97,8 @@ def reboot_offline(world):
     for process, network in map(str.split, details.splitlines()):
         with contextlib.suppress(ProcessLookupError):
             os.kill(int(process), signal.SIGKILL)
-        subprocess.run(["umount", "--lazy", network], check=True)
-        pathlib.Path(network).unlink()
+        subprocess.run(["umount", "--lazy", network], check=False)  # Podman may have cleaned up first
+        pathlib.Path(network).unlink(missing_ok=True)
     for memory in podman.folder.glob("images/*-containers/*/userdata/shm"):
         subprocess.run(["umount", "--lazy", memory], check=False)  # it may be mounted only for Podman
     shutil.rmtree(podman.folder / "run")

@@ -127,6 +127,7 @@ def serialised(module: types.ModuleType) -> Iterator[type]:
                 yield one
 
 
+@pytest.mark.timeout(300)  # it imports and parses every module
 def test_every_type_with_a_codec_is_in_the_registry() -> None:
     known: set[type] = set()
     others = [one for table in (registry.PARTIAL_READERS, registry.NOT_STORED) for row in table.values() for one in row]
