@@ -419,7 +419,7 @@ EXAMPLES: dict[str, Any] = {
 """Values of types that accept only some strings and numbers."""
 
 NOT_STORED = {
-    "in memory only": (login_limits.SavedLimits, port.CommitPoint),
+    "in memory only": (login_limits.SavedLimits, port.CommitPoint, contexts.StoredContext),
     "part of a request": (stages.Options,),
     "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.LegacySummaries,),
