@@ -181,6 +181,10 @@ async def test_a_cancelled_download_keeps_every_byte_that_has_arrived(tree, monk
     await tree.fetch(client)
 
 
+async def listen(tree, service):
+    return await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=service)
+
+
 async def test_a_stream_separates_messages_that_arrive_together_or_in_parts(tree):
     sent = [b"one", b"", DATA * 8, b"two"]
 
@@ -191,7 +195,7 @@ async def test_a_stream_separates_messages_that_arrive_together_or_in_parts(tree
                 while True:
                     await stream.send(await stream.receive())
 
-    listener = await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=Echo())
+    listener = await listen(tree, Echo())
     with contextlib.closing(
         await streams.dial("127.0.0.1", listener.port, tree.artifact_cache("n2").uplink.own)
     ) as own:
@@ -208,7 +212,7 @@ async def test_a_stream_that_is_still_closing_does_not_disturb_the_next_connecti
             with contextlib.closing(await streams.accept(connected, until, tree.coordinator.uplink.own)) as stream:
                 await stream.send(b"no")
 
-    listener = await serve.serve("127.0.0.1", 0, tree.coordinator.uplink.own, None, strangers=Rejects())
+    listener = await listen(tree, Rejects())
     own = tree.artifact_cache("n2").uplink.own
     for _ in range(20):  # the descriptors of earlier connections are used again
         with contextlib.closing(await streams.dial("127.0.0.1", listener.port, own)) as stream:

@@ -479,7 +479,7 @@ def test_a_json_null_draws_a_hint_that_works():
     assert [render(text, a=value).text for value in (b'{"w": null}', b"{}", b'{"w": 0}')] == ["1", "1", "0"]
 
 
-def test_a_leading_slash_beside_a_key_prefix_draws_a_hint(cli):
+def test_a_leading_slash_with_a_key_prefix_draws_a_hint(cli):
     (cli.folder / "t.j2").write_text("{{ dirs('/svc') | join }}")
     cli.system.answers[Verb.KV_GET] = errors.NotAllowedError("keys under '/svc/' cannot be read")
     result = cli.render("--key-prefix", "/kv//")
