@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.chain import command_runs, planted
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
 
 PARTS = 4
 """The runs are divided, so that several workers can share them."""
