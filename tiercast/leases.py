@@ -311,7 +311,8 @@ class Lock:
             if is_rejection or runtimes.time_left_s(api.runtime) > 0:
                 raise
             hint = "no coordinator has responded in time"
-        raise errors.TimedOutError(f"gave up waiting for the lock {self._name}", hint=self._obstacle or hint)
+        kind = "lock" if self._limit == 1 else "semaphore"
+        raise errors.TimedOutError(f"gave up waiting for the {kind} {self._name}", hint=self._obstacle or hint)
 
     async def _try_acquire(self, api: transport.Transport, deadline: float) -> bool:
         """Make one attempt to acquire the lock, and return whether it succeeded.

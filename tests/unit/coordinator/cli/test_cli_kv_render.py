@@ -41,6 +41,9 @@ class Data:
             raise errors.UsageError(f"{selection.name} is not published")
         return {key: value for key, value in self.keys.items() if selection.contains(key)}
 
+    def has_keys(self, selection):
+        return any(map(selection.contains, self.keys))
+
     def read_services(self, site):
         return services.ServiceList(services=self.instances)
 
@@ -167,6 +170,21 @@ def test_stored_text_that_is_no_number_is_an_error(expression, value):
 def test_a_mistake_causes_a_warning_and_a_default_does_not(expression, expected, warnings):
     result = render(f"{{{{ {expression} }}}}", empty=b"", a=b"512M")
     assert (result.text, len(result.warnings)) == (expected, warnings)
+
+
+@pytest.mark.parametrize("expression", ["dirs('apps') | join", "keys('apps/shop/') | join", "key('apps/shop/port', 1)"])
+def test_keys_from_etcd_that_a_template_misses_cause_a_warning(expression):
+    text, imported = f"{{{{ {expression} }}}}", {"/kv//apps/shop/port": b"80"}
+    (warning,) = template.render("t.j2", text, Data(imported)).warnings
+    assert "/kv//apps has keys; keys from etcd keep their leading slash, so add --key-prefix /kv//" in warning
+    assert not template.render("t.j2", text, Data(imported), key_prefix="/kv//").warnings
+    assert not template.render("t.j2", text, Data({**imported, "/kv/apps/other": b""})).warnings
+
+
+def test_the_error_about_a_missing_key_points_to_the_keys_from_etcd():
+    with pytest.raises(template.TemplateError) as caught:
+        template.render("t.j2", "{{ key('apps/port') }}", Data({"/kv//apps/port": b"80"}))
+    assert "--key-prefix /kv//" in caught.value.hint
 
 
 INSTANCES = (

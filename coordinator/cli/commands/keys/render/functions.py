@@ -22,7 +22,8 @@ USAGE = {
 }
 STEPS_PER_ITEM, CHARACTERS_PER_ITEM, PER_BYTE = 400, 1024, 4
 """What a key or an instance that has been read, and each byte of a value, adds to the limits of the sandbox."""
-_ACKS = "/acks/"
+_ACKS, _ETCD_KEYS = "/acks/", "/kv//"
+_ETCD_HINT = f"keys from etcd keep their leading slash, so add --key-prefix {_ETCD_KEYS}"
 _REQUIRED = object()
 
 
@@ -30,6 +31,9 @@ class Reader(Protocol):
     """Gives a template its data. Errors pass through the template unchanged."""
 
     def read_keys(self, selection: snapshot.Selection) -> snapshot.Values: ...
+
+    def has_keys(self, selection: snapshot.Selection) -> bool:
+        """Return whether the caller can read any of the keys. They do not become a part of the snapshot."""
 
     def read_services(self, site: str) -> services.ServiceList: ...
 
@@ -132,16 +136,30 @@ class Functions:
                 f"reads {selection.name}, which is no pattern and matches no key",
                 "give keys() or dirs() only the part before the wildcard",
             )
+        elif not values and (folder := self._find_etcd_folder(selection)):
+            template_warnings.record(f"finds nothing at {selection.name}, but {folder} has keys", _ETCD_HINT)
         return values
+
+    def _find_etcd_folder(self, selection: snapshot.Selection) -> str:
+        """Return the selection's top-level folder with etcd's leading slash, if only that spelling has keys."""
+        if self._key_prefix != snapshot.USER_KEYS or selection.name.startswith(_ETCD_KEYS):
+            return ""
+        name = snapshot.top_folder(selection)
+
+        def has_keys(root: str) -> bool:
+            return self._reader.has_keys(snapshot.Selection(root + name, prefix=True))
+
+        is_missed = self._cached(("etcd", name), lambda: has_keys(_ETCD_KEYS) and not has_keys(snapshot.USER_KEYS))
+        return _ETCD_KEYS + name if is_missed else ""
 
     def _key(self, name: object, default: object = _REQUIRED) -> object:
         selection = self._select(_as_text(name), prefix=False)
         for key, value in self._read(selection).items():
             return _decode(value, key)
         if default is _REQUIRED:
+            hint = "write the key, or give a default, as in key(NAME, DEFAULT)"
             raise template_values.HintedError(
-                f"the key {selection.name} does not exist",
-                "write the key, or give a default, as in key(NAME, DEFAULT)",
+                f"the key {selection.name} does not exist", _ETCD_HINT if self._find_etcd_folder(selection) else hint
             )
         return default
 

@@ -15,7 +15,7 @@ from coordinator.cli.commands.keys.render import snapshot
 from coordinator.client import api_client
 
 _SEPARATE_READS = 32  # in one top-level folder; after that many, the folder that they have in common is read
-_DENIED = frozenset({errors.NotAllowedError.code, errors.UsageError.code})
+DENIED = frozenset({errors.NotAllowedError.code, errors.UsageError.code})
 
 
 class KeyIndex:
@@ -52,7 +52,7 @@ class KeyIndex:
         try:
             self._load(selection)
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in _DENIED:
+            if api_client.code_of(error) not in DENIED:
                 raise
             return False
         return True

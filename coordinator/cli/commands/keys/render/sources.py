@@ -21,7 +21,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv, services
 from coordinator.cli import fleet, session
 from coordinator.cli.commands.keys import kv_published, kv_requests
-from coordinator.cli.commands.keys.render import snapshot
+from coordinator.cli.commands.keys.render import key_index, snapshot
 from coordinator.client import api_client, key_requests, local_socket, service_requests
 from coordinator.client.portable import runtimes
 from coordinator.config import selection as selectors
@@ -98,6 +98,14 @@ class Source(abc.ABC):
             self._snapshot.values[selection] = values
         self._selections.add(selection)
         return self._snapshot.values[selection]
+
+    def has_keys(self, selection: snapshot.Selection) -> bool:
+        try:
+            return bool(self._sample_keys(selection))
+        except errors.TiercastError as error:
+            if api_client.code_of(error) not in key_index.DENIED:
+                raise
+            return False
 
     def read_services(self, site: str) -> services.ServiceList:
         if site not in self._services:
@@ -182,6 +190,10 @@ class Source(abc.ABC):
         """Read keys at the snapshot's revision."""
 
     @abc.abstractmethod
+    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
+        """Read at least one of the keys, at any revision."""
+
+    @abc.abstractmethod
     def _fetch_services(self, site: str) -> services.ServiceList: ...
 
     @abc.abstractmethod
@@ -220,6 +232,10 @@ class Coordinator(Source):
             raise SnapshotExpiredError from error
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
         return snapshot.values_of(item for page in pages for item in page.items)
+
+    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
+        query = {"key": selection.name, "prefix": selection.prefix, "keys_only": True}
+        return next(key_requests.pages(self._client, query, 1))[0].items
 
     def look_up_service(self, name: str) -> service_messages.NameLookup:
         return service_requests.look_up_name(self._client, name)
@@ -308,6 +324,9 @@ class Local(Source):
             raise SnapshotExpiredError
         self._snapshot.revision = keys.revision
         return snapshot.values_of(keys.items)
+
+    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
+        return local_socket.read_published_keys(self._socket, selection.name, prefix=selection.prefix).items
 
     def _fetch_services(self, site: str) -> services.ServiceList:
         instances = local_socket.services(self._socket)
