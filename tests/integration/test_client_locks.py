@@ -226,7 +226,7 @@ def test_a_semaphore_admits_its_waiters_in_order_whichever_holder_leaves(system,
     holders = [client.semaphore("permits", 3, timeout=0) for _ in range(3)]
     for holder in holders:
         holder.acquire()
-    with pytest.raises(tiercast.TimedOutError):
+    with pytest.raises(tiercast.TimedOutError, match="waiting for the semaphore permits"):
         client.semaphore("permits", 3, timeout=0).acquire()
 
     def wait(number):
