@@ -57,6 +57,11 @@ def kill_shop(system, _rng):
     _kill(system, ("program", "n2"))
 
 
+def restart_shop(system, _rng):
+    """Unlike a kill, a planned stop first removes the shop from the lists of services."""
+    system.wait(lambda: not system.world.run("restart", "shop2").code, "a restart of shop2")
+
+
 def cut_power(system, _rng):
     """The active coordinator's machine loses all processes, including its member of etcd."""
     server = _active_server(system)
@@ -103,4 +108,5 @@ FAULTS = {
     "cut off a web role": cut_off_web_role,
     "cut the coordinator's power": cut_power,
     "kill a shop": kill_shop,
+    "restart a shop": restart_shop,
 }

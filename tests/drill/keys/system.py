@@ -38,6 +38,8 @@ class System(outage_system.System):
     """The methods that send requests must be called in the operator's network."""
 
     within_s = PATIENCE_S
+    has_stop_delay = True
+    """Release 0.7.0 rejects a document with `stop.delay`."""
 
     @property
     def document(self):
@@ -56,6 +58,7 @@ class System(outage_system.System):
             "command": [os.path.realpath(sys.executable), "-IS", "{files}/shop.py", "{address}"],
             "files": {"shop.py": {"text": SHOP, "placeholders": False}},
             "ready": {"tcp": SHOP_PORT},
+            **({"stop": {"delay": "1s"}} if self.has_stop_delay else {}),
         }
         document = {
             "schema": "tiercast/2",
