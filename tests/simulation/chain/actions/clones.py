@@ -82,7 +82,7 @@ def clone_disk(world, server, place):
     world.wait(35.0)  # the copy tries again
     if _is_connected(world, server):
         if not is_reported and was_rotating and not coordinators.may_be_rotating_ca(world):
-            is_reported = world.records.excuse("P4: a CA rotation has locked it out")
+            is_reported = world.records.excuse("P4: its clone can no longer connect")
         _require(is_reported, f"the status does not report the clone of {server}")
         _require(not started[copy.name], f"a command for {server} ran on its clone")
         _require(secret_cache.Cache(copy.directory).pins() <= pins, f"the clone of {server} got a secret")

@@ -20,7 +20,7 @@ def check(records, now):
         if max(active.activated_at, run.started_at) > since:
             continue
         if records.disturbed(since, site=run.site, ignoring={"line", "maintenance", "replication", "clock"}):
-            records.excuse("P1: until 20 seconds after a fault at the client's site")
+            records.excuse("P1: up to 20 seconds after that fault has ended")
             continue
         raise BrokenPromiseError(
             "P1", f"{run} uses the database on {run.database or 'no server'}, but {active.role} is active"

@@ -188,4 +188,4 @@ def _is_exempt(records, stopped):
     has_moved = stopped.database is not None and any(
         run.server != stopped.database and stopped.started_at < run.activated_at < now + SWITCH_S for run in active
     )
-    return has_moved and records.excuse("P10: follow a database to another server", stopped)
+    return has_moved and records.excuse("P10: a database moves to another server", stopped)

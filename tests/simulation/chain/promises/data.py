@@ -36,7 +36,7 @@ def _is_documented(records, run, writer, lost):
     if writer.server != run.server and _was_undeclared(records, writer):
         return records.excuse("P1: unless the program is `stateful`")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
-        return records.excuse("P1: an old image that has a current marker")
+        return records.excuse("P1: an old image that still looks current")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
     if was_alone and writer.server == run.server and records.disturbed(lost[0], server=run.server, only={"wipe"}):
         return records.excuse("P1: a program without a standby has only one copy")

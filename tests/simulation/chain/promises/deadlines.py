@@ -21,7 +21,9 @@ def check(records, now):
                 continue
             if is_disturbed and records.excuse("P6: stopped or paused at the deadline"):
                 continue
-            if _awaits_handover(records, request, run, now) and records.excuse("P6: returns after a handover"):
+            if _awaits_handover(records, request, run, now) and records.excuse(
+                "P6: an older instance first takes over"
+            ):
                 continue
             raise BrokenPromiseError(
                 "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"

@@ -35,7 +35,7 @@ def _holds(records, freeze, request, run, moment):
     if request.at >= freeze.began_at:
         return True
     if not windows.window_of(request, run.site):
-        return not records.excuse("P11: an earlier change without a window")
+        return not records.excuse("P11: the change has no maintenance window")
     if moment < _known_at(records, freeze, run.site):
         return not records.excuse("P11: until the freeze has reached it")
     return True

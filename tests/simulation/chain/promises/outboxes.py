@@ -126,7 +126,7 @@ def _is_exempt(records, entry, members, wall, outbox):
     if not is_restored:
         return False
     if entry.outbox not in {"", outbox}:
-        return records.excuse("P9: a prefix that the backup does not know", entry.id)
+        return records.excuse("P9: until you add the prefix again", entry.id)
     if records.disturbed(entry.at, server=entry.machine.name, only={"disk"}):
         return records.excuse("P9: until its disk is full", entry.id)
     return wall - entry.wall > KEPT_S and records.excuse("P9: for 7 days after the delivery", entry.id)

@@ -157,7 +157,7 @@ def _disproof(records, problem, problems, now):
 def _is_remembered(records, problem, now):
     ends = [run.ended_at for run in records.runs if run.role == problem["role"] and run.ended_at < run.stopped_at]
     is_recent = problem["code"] == "unstable" and len(ends) >= 3 and ends[-1] > now - UNSTABLE_S
-    return is_recent and records.excuse("P4: slower crashes are forgotten after ten minutes")
+    return is_recent and records.excuse("P4: has been ready for ten minutes")
 
 
 def _is_ahead(records, problem):

@@ -101,7 +101,7 @@ def follows_password(records, run):
         one.settings["password"] < max(started, default=0)
         for one in password_users_on_same_server(records, run.previous)
     )
-    return is_following and records.excuse("P2: follows the other users of a secret")
+    return is_following and records.excuse("P2: programs that use the secret restart too")
 
 
 def is_behind_call(records, stopped):
@@ -124,7 +124,7 @@ def is_behind_call(records, stopped):
 
 def _follows_call(records, stopped, run):
     is_following = run.port != stopped.port and is_behind_call(records, stopped)
-    return is_following and records.excuse("P2: follows another application at its site")
+    return is_following and records.excuse("P2: the other application restarts too")
 
 
 def cannot_ask_its_site(records, run, now):
@@ -202,7 +202,7 @@ def _is_in_time(stopped, records, role, setting, old, new):
     if any(not window_of(one, stopped.site) for one in changes.asking_after_loss(records, role, setting, old, new)):
         return records.excuse("P2: unless the plan said so")
     if _is_taken_along_by_undo(records, asking[0], stopped):
-        return records.excuse("P2: has passed the undone rollout")
+        return records.excuse("P2: an undo can therefore bring forward")
     if cannot_ask_its_site(records, stopped, stopped.stopped_at):
         return True
     if any(server == stopped.server and asking[0].at <= at <= stopped.stopped_at for server, at in records.overrides):
