@@ -184,6 +184,7 @@ def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
         (["10.2.0.21:8000"],),
     ]
     assert world.client.get("shop/banner").lease
+    assert world.client.get("shop/orders").text == "1"
     assert not world.client.get_prefix("services/")
 
 
