@@ -109,7 +109,7 @@ site_templates:
   branch:                                # two servers behind NAT
     network: private
     timezone: Europe/Berlin
-    window: "22:00-05:00"                # programs restart at night; `apply --now` does not wait
+    window: "22:00-05:00"                # programs restart at night; `rollout resume --now` ends the wait
     roles:
       shop: {like: shop, run_on: all}
       signs: {like: signs, run_on: all}

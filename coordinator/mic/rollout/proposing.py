@@ -163,11 +163,14 @@ def _resolve_policy(
     facts = msgspec.structs.replace(facts, implies_keep=facts.implies_keep or settings is not requested.document)
     resolved = policy.resolve(kind, change.options, settings, facts)
     policy_inputs.check_contradictions(kind, resolved, contradictions)
+    ordinary = policy.resolve(kind, msgspec.structs.replace(change.options, at_once=False), settings, facts)
+    is_hurried = change.options.at_once and kind not in policy.UNDOS and facts.affects_service
     warnings = (
         *change_plan.warnings,
         *routing.joint_warnings(ctx, change, change_plan, is_staged=bool(resolved.stages)),
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
+        *(strategy.now_warnings(ctx, resolved, ordinary, document.document, change_plan) if is_hurried else ()),
         *(
             transition.RuleWarning("rollout", message)
             for message in policy.unused_setting_warnings(kind, resolved, facts)

@@ -212,6 +212,30 @@ def warnings(
         yield transition.RuleWarning("stages", f"{message}; to open them earlier, apply them before the rest")
 
 
+def now_warnings(
+    ctx: context.RequestContext,
+    policy: rollout_record.Policy,
+    ordinary: rollout_record.Policy,
+    document: model.Document,
+    plan: transition.Plan,
+) -> Iterator[transition.RuleWarning]:
+    """Yield a warning for each safeguard that `--now` drops. `ordinary` is the policy without that option."""
+    difference, dropped = plan.difference, []
+    obstacle = _obstacle_to_stages(ctx.state.document, document, difference, is_migration=bool(plan.refusals))
+    if ordinary.stages and not (policy.stages or obstacle):
+        dropped.append(f"the stages {','.join(ordinary.stages)}, so no server tests the change first")
+    if ordinary.keep and not policy.keep and any(one.interrupted_locations for one in difference.roles):
+        dropped.append("`keep`, so all replicas restart together")
+    if dropped and ordinary.window and not obstacle:
+        command = f"tiercast rollout resume{ctx.track and f' --app {ctx.track}'} --now"
+        dropped[-1] += f"; to skip only the window, omit --now and then run `{command}`"
+    if servers := sorted(conditions.postponing_servers(ctx, difference)):
+        dropped.append(f"the `restart_when` checks on {wording.listing(servers)}, so busy programs restart too")
+    if _needs_download(difference):
+        dropped.append("the wait for downloads, so a program may stop before its replacement can start")
+    return (transition.RuleWarning("now", f"--now drops {text}") for text in dropped)
+
+
 def migration_warnings(
     ctx: context.RequestContext, policy: rollout_record.Policy, way: Sequence[migration_steps.Step]
 ) -> Iterator[str]:

@@ -80,7 +80,7 @@ async def test_a_file_without_the_staged_release_of_another_application_gets_a_w
     teams = await system_after(source("1", "3", NIGHTLY))
     assert (await teams.change(source("2", "3", NIGHTLY), dry_run=True))["warnings"] == []
     text = source("2", "1", NIGHTLY)
-    (warning,) = (await teams.change(text, **options))["warnings"]
+    (warning,) = (one for one in (await teams.change(text, **options))["warnings"] if not one.startswith("now: "))
     assert "the staged release of signs" in warning
     assert "`tiercast rollout abort --app signs`" in warning
     assert ("signs", "running") in await teams.releases()

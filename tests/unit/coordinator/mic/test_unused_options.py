@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.support import two_teams
+from tests.support import granted_teams, two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
 
 pytestmark = pytest.mark.anyio
@@ -106,3 +106,30 @@ async def test_a_repeated_staged_release_warns_only_about_the_options_that_it_la
     (warning,) = (await teams.change(text, 0, auto_revert=True, **options))["warnings"]
     assert ("--auto-revert has no effect" in warning, "add --replace" in warning) == (True, True)
     assert (await teams.change(text, 0, auto_revert=True, replace=True, **options))["auto_revert"]
+
+
+def now_warnings(response):
+    return [one for one in response["warnings"] if one.startswith("now: ")]
+
+
+async def test_now_warns_about_each_dropped_safeguard_and_its_advice_skips_only_the_window():
+    careful = settings(signs={"rollout": CANARY, **NIGHT})
+    teams = await two_teams.Teams().open(source("1", "1", careful))
+    text = source("1", two_teams.BROKEN, careful)
+    stages, keep = now_warnings(await teams.change(text, 0, at_once=True, dry_run=True))
+    assert "site:north,rest" in stages
+    assert ("`keep`" in keep, "`tiercast rollout resume --app signs --now`" in keep) == (True, True)
+    options = {"at_once": True, "dry_run": True, "stages": ("site:north", "rest")}
+    assert now_warnings(await teams.change(text, 0, **options)) == []
+    assert now_warnings(await teams.change(text)) == []
+    assert (await teams.steer("resume", application="signs", now=True))[0] == ""
+    await teams.run(2)
+    assert teams.versions("signs") == "broken 1"
+
+
+async def test_now_warns_about_restart_checks_but_not_about_safeguards_that_the_document_lacks():
+    busy = settings(signs={"templates": {"signs": {"params": {"restart_when": {"exec": ["idle"]}}}}})
+    teams = await granted_teams.Teams().open(source("1", "1", busy))
+    assert now_warnings(await teams.change(source("2", "1", busy), at_once=True)) == []
+    (warning,) = now_warnings(await teams.change(source("2", "2", busy), at_once=True))
+    assert "`restart_when` checks on north-a, south-a" in warning
