@@ -50,6 +50,16 @@ def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bo
     return rollout.id == ctx.state.rollout
 
 
+def continuation(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
+    """Return the rollout whose progress is that of `rollout`. A revision that only opens or closes sites leaves an
+    application's release in force, so the active rollout continues that release.
+    """
+    if not rollout.applications or rollout.state != convergence.RolloutState.SUPERSEDED:
+        return rollout
+    changes = (one.id for one in tracks.history_of_applications(ctx.state, ctx.applications) if not one.keeps_versions)
+    return ctx.state.rollouts.get(ctx.state.rollout, rollout) if next(changes, "") == rollout.id else rollout
+
+
 def with_current_state(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
     """Return a rollout's history entry. If the rollout's revision is active, the entry gets the current state and
     server counts.

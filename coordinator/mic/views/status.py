@@ -54,12 +54,14 @@ async def rollout(ctx: context.RequestContext, _caller: context.Caller, request:
     since the `index` in the request, for at most `wait_s` seconds. Raises `NotFoundError` if there is no such
     rollout.
     """
-    if rollout_history.is_active(
-        ctx, rollout_history.find(ctx, request.rollout)
-    ):  # other rollouts do not change any more
+    entry = rollout_history.continuation(ctx, rollout_history.find(ctx, request.rollout))
+    if rollout_history.is_active(ctx, entry):  # other rollouts do not change any more
         await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    entry = rollout_history.find(ctx, request.rollout)
-    response = rollout_view(ctx, entry)
+    own = rollout_history.find(ctx, request.rollout)
+    entry = rollout_history.continuation(ctx, own)
+    response = msgspec.structs.replace(
+        rollout_view(ctx, entry), id=own.id, version=own.version, digest=own.digest, first_revision=own.first_revision
+    )
     if convergence.RolloutState.REACHED in {response.state, response.outcome}:
         reached_ms = await revision_traces.time_to_ready_ms(ctx, entry)
         response = msgspec.structs.replace(response, reached_after_ms=reached_ms)

@@ -264,7 +264,8 @@ async def poll_revision(
         ctx = tracks.context_for_history_entry(ctx, entry)
     response = await status.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
-    is_open = entry.id == ctx.state.rollout and _may_differ_from_own_change(ctx, response.state)
+    is_active = rollout_history.is_active(ctx, rollout_history.continuation(ctx, entry))
+    is_open = is_active and _may_differ_from_own_change(ctx, response.state)
     if not (is_open or _is_continued(ctx, entry)):
         return response
     change, releases = (

@@ -359,3 +359,31 @@ async def test_a_new_branch_is_not_announced_as_a_joint_release():
     teams = await teams_with(STAGED)
     response = await teams.change(source("1", "1", STAGED, NEW_BRANCH), 0, dry_run=True)
     assert "joint" not in response["plan_text"]
+
+
+@pytest.mark.parametrize("sites", [{"east": two_teams.site(3)}, {"south": None}], ids=["opened", "closed"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, NIGHT, {"auto_revert": True, "stage_s": 20.0}, {"auto_revert": True, "stage_s": 20.0, **NIGHT}],
+    ids=str,
+)
+async def test_opening_or_closing_a_branch_does_not_supersede_the_release_of_a_team(sites, options):
+    teams = await two_teams.Teams().open(source())
+    teams.servers["south-a"].is_online = False
+    await teams.change(source("1", "2"), 60 if "window" in options else 4, application="signs", **options)
+    revision, request = teams.ctx.state.version.revision, base.WaitRollout(rollout=teams.ctx.state.rollout)
+    await teams.change(source("1", "2", {"sites": sites}), 0, application="default", urgent=True, allow_removals=1)
+    if "south" in sites:
+        del teams.servers["south-a"]
+    await teams.run(2)
+    if "window" in options:
+        assert (await teams.answer(Verb.ROLLOUT, request))["change"]["state"] == "scheduled"
+    await teams.open_windows("signs", seconds=60, servers=("north-a",))
+    if options:
+        staged = await teams.answer(Verb.STAGES, stages.Look(any_kind="auto_revert" in options, revision=revision))
+        assert (staged["state"], staged["first_revision"] or staged["version"][1]) == ("done", revision)
+        assert (await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=staged["rollout"])))["state"] != "superseded"
+    view = await teams.answer(Verb.ROLLOUT, request)
+    assert (view["version"][1], view["state"] in {"reached", "converged"}) == (revision, True)
+    await teams.change(source("1", "3"), 0, application="signs")
+    assert (await teams.answer(Verb.ROLLOUT, request))["state"] == "superseded"
