@@ -438,7 +438,12 @@ def _report_tiercast_error(console: session.Session, error: errors.TiercastError
     if error.hint:
         from coordinator.cli import usage_hints  # noqa: PLC0415 only where something went wrong
 
-        console.message(f"  hint: {usage_hints.add_dir_option(error.hint, arguments)}")
+        hint = usage_hints.add_dir_option(error.hint, arguments)
+        if isinstance(error, api_client.ProblemError) and error.problem.code in {"conflict", "refused", "not_found"}:
+            from coordinator.cli import hint_permissions  # noqa: PLC0415 as above
+
+            hint = hint_permissions.annotate(console, hint)
+        console.message(f"  hint: {hint}")
     if isinstance(error, api_client.ProblemError) and error.problem.code == "internal":
         console.message(f"  request: {error.problem.request_id}")
     return exits.of_code(api_client.code_of(error))

@@ -2,6 +2,8 @@
 platform.
 """
 
+import re
+
 import pytest
 
 from coordinator.apitypes import base
@@ -76,7 +78,8 @@ async def test_a_fix_leaves_a_pause_of_the_platform_in_force(waiting):
     teams.servers["south-a"].is_online = False
     await teams.change(source("1", "1", *ONLY_SIGNS, waiting), 60, stages=("site:north", "rest"), stage_s=4.0)
     assert (await teams.steer("pause", revision=teams.ctx.state.version.revision))[0] == ""
-    await teams.succeed(*apply(own("2"), urgent=True))
+    response = await teams.succeed(*apply(own("2"), urgent=True))
+    assert any("that release is paused" in one and "`tiercast rollout resume --" in one for one in response["warnings"])
     teams.servers["south-a"].is_online = True
     await teams.run(20)
     assert teams.versions("signs") == "2 1"
@@ -255,3 +258,33 @@ async def test_narrowing_a_grant_is_rejected_if_a_staged_release_would_exceed_it
     await teams.succeed(*apply(section("2", template(params={"user": "kiosk"})), stages=("site:north",)))
     code, problem = await teams.apply(source("1", "1"), application="default")
     assert (code, "rollout abort" in problem["hint"]) == ("refused", True)
+
+
+async def follow_advice(teams, problem):
+    """Check that a refusal gives a time and a command for an administrator, and run that command."""
+    assert re.search(r"revision \d+.* at (about )?\S+ 12:0\d:\d\dZ", problem), problem
+    assert "an administrator" in problem
+    option, value = re.search(r"`tiercast rollout resume --(app|revision) (\w+) --now`", problem).groups()
+    await teams.answer(
+        *steer("resume", now=True, **({} if option == "app" else {"application": "", option: int(value)}))
+    )
+    await teams.run(60)
+
+
+@joint_or_own_track
+@pytest.mark.parametrize("stages", [(), ("site:north", "rest")], ids=["active", "staged"])
+async def test_a_refused_fix_names_the_end_of_the_wait_and_the_command_that_ends_it(waiting, stages):
+    teams = await teams_with(*ONLY_SIGNS)
+    await teams.change(source("1", "1", *ONLY_SIGNS, waiting), 20, stages=stages, stage_s=4.0, window="12:00-13:00")
+    await follow_advice(teams, await teams.refuse(*apply(own("2"), urgent=True)))
+    await teams.succeed(*apply(own("2"), urgent=True))
+    assert teams.versions("signs") == "2 2"
+
+
+async def test_a_refused_change_of_the_platform_names_the_end_of_the_release_and_the_command_that_ends_it():
+    teams = await teams_with()
+    await teams.succeed(*apply(section("2"), stages=("site:north", "rest"), stage_s=4.0, window="12:00-13:00"))
+    code, problem = await teams.apply(source("1", "1", OTHER_REGION), application="default")
+    assert (code, "the team of signs" in problem["hint"]) == ("conflict", True)
+    await follow_advice(teams, f"{problem['detail']}; {problem['hint']}")
+    await teams.change(source("1", "1", OTHER_REGION), application="default")

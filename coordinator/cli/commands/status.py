@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import applications, base
-from coordinator.cli import completion, exits, options, polling, rollout_wait, session
+from coordinator.cli import completion, exits, hint_permissions, options, polling, rollout_wait, session
 from coordinator.cli.output import (
     application_text,
     condition_text,
@@ -244,7 +244,9 @@ def _print_status(
     else:
         every = form == "wide"
         server_lines = _servers(console, view, wide=every) if details else _delayed_servers_table(console, view)
-        notes = [session.clean(line) for line in status_summary.notes(view, every=every)]
+        notes = [
+            session.clean(hint_permissions.annotate(console, one)) for one in status_summary.notes(view, every=every)
+        ]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(
             [

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from coordinator.apitypes import stages
-from coordinator.cli import session
+from coordinator.cli import hint_permissions, session
 from coordinator.cli.output import printing, releases, rollouts
 from coordinator.support import wording
 
@@ -68,7 +68,9 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
     text = [session.clean(headline(view)), *table, *map(session.clean, _details(view))]
     if view.releases:
         text += ("", *releases.table(console, view.releases))
-        text += map(session.clean, releases.halted_lines(view.releases, view.id))
+        for one in view.releases:
+            halted = releases.halted_lines((one,), view.id)
+            text += (session.clean(hint_permissions.annotate(console, line, one.id)) for line in halted)
     return text
 
 

@@ -286,7 +286,7 @@ async def _merge_with_running(
             return _Course(document, staged, passes=True)
     except merging.OverlapError as overlap:
         assert record is not None
-        raise guards.rollout_conflict_error(record, f", and {overlap.message}") from None
+        raise guards.rollout_conflict_error(record, f", and {overlap.message}", ctx) from None
     return _Course(requested, passes=passes)
 
 

@@ -92,7 +92,7 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
     txn.keep_waiting(left)
     warning = (
         f"this change cannot hurry {team_limits.describe_waits(txn.ctx, left)}, so it waits there too; "
-        "only an administrator can end that wait"
+        f"{team_limits.describe_end(txn.ctx, left)}"
     )
     return BuiltChange(txn, msgspec.structs.replace(response, warnings=(*response.warnings, warning)))
 
@@ -262,7 +262,7 @@ async def _mark_shared_part_change(
         return record
     others = write_back.other_tracks_staged_rollouts(ctx) if record.is_staged else ()
     if other := next((one for one in others if one.changes_shared_part), None):
-        raise guards.rollout_conflict_error(other, ", and both changes edit the document outside `applications`")
+        raise guards.rollout_conflict_error(other, ", and both changes edit the document outside `applications`", ctx)
     return msgspec.structs.replace(record, changes_shared_part=True)
 
 

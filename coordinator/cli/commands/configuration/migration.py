@@ -5,7 +5,7 @@ import urllib.parse
 import click
 
 from coordinator.apitypes import migration as apitypes_migration
-from coordinator.cli import exits, migration_wait, options, rollout_wait, session
+from coordinator.cli import exits, hint_permissions, migration_wait, options, rollout_wait, session
 from coordinator.cli.output import migrations, printing
 from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
@@ -44,7 +44,8 @@ def show(form: str, timeout: float, *, watch: bool) -> int:
 
 def _print_view(console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
     structured = printing.format_structured(form, body)
-    console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
+    lines = (hint_permissions.annotate(console, line) for line in migrations.page(view, console.clock.wall()))
+    console.say(structured or "\n".join(lines))
 
 
 def _add_action_command(act: str, text: str) -> click.Command:

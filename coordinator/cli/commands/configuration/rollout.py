@@ -10,7 +10,7 @@ from coordinator import errors
 from coordinator.apitypes import forecast_text, traces
 from coordinator.apitypes import migration as apitypes_migration
 from coordinator.apitypes import stages as apitypes_stages
-from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait
+from coordinator.cli import completion, exits, hint_permissions, migration_wait, options, session, stages_wait
 from coordinator.cli.commands import status
 from coordinator.cli.commands.configuration import confirm, migration
 from coordinator.cli.output import printing, trace_text
@@ -92,7 +92,7 @@ def _print(console: session.Session, response: api_client.Answer, form: str) -> 
         return exits.Exit.OK
     console.say_coloured(stages_text.lines(console, view))
     if hint := stages_text.next_steps_hint(view):
-        console.message(f"  hint: {hint}")
+        console.message(f"  hint: {hint_permissions.annotate(console, hint, view.id)}")
     return exits.Exit.OK
 
 

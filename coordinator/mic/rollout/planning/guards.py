@@ -20,7 +20,7 @@ from coordinator.mic.config import known_versions, renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout.planning import shared_windows, windows
+from coordinator.mic.rollout.planning import conditions, shared_windows, windows
 from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.state import rollout_record
 from coordinator.support import wording
@@ -126,7 +126,7 @@ def _check_artifacts_exist(ctx: context.RequestContext, proposal: request.Propos
         pinning.require_artifacts_stored(ctx, proposal.requested)
 
 
-def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_no_rollout_running(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     record = proposal.running
     if record is None or proposal.ends_rollout:
         return
@@ -134,7 +134,7 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
         if proposal.plan.refusals:
             cause = request.RuleViolationError(proposal.plan.refusals)
             raise rollout_conflict_error(
-                record, f", and this change cannot pass it in one step: {cause.message}"
+                record, f", and this change cannot pass it in one step: {cause.message}", ctx
             ) from cause
         if record.activated or proposal.staged is not None:
             return
@@ -149,8 +149,8 @@ def _check_no_rollout_running(_ctx: context.RequestContext, proposal: request.Pr
         if proposal.policy.window or proposal.request.options.auto_revert:
             raise rollout_conflict_error(record, ", so this change cannot use a maintenance window or auto-revert")
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
-        error = rollout_conflict_error(record)
-        raise error if proposal.overlaps_staged else _with_overtake_hint(error, record, proposal.request)
+        error = rollout_conflict_error(record, ctx=ctx)
+        raise error if proposal.overlaps_staged else _with_overtake_hint(error, record, proposal)
 
 
 def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -187,9 +187,9 @@ def _check_no_app_rollout_running(ctx: context.RequestContext, proposal: request
             passes = only_adds or change.options.urgent or proposal.is_pin_or_rotation
             is_allowed = record.is_replaceable or passes or change.is_rollback
         if not is_allowed:
-            error = rollout_conflict_error(record, ", and this change needs a joint release with that application")
+            error = rollout_conflict_error(record, ", and this change needs a joint release with that application", ctx)
             raise (
-                _with_overtake_hint(error, record, change) if change.applications and not change.rotations else error
+                _with_overtake_hint(error, record, proposal) if change.applications and not change.rotations else error
             )
 
 
@@ -210,24 +210,30 @@ def _check_template_reassignment(ctx: context.RequestContext, proposal: request.
                 raise errors.RefusedError(
                     f"the template {template} cannot move from the application {sides[0]} to {sides[1]}, because "
                     f"{wording.listing(sites)} must still start a release of {own.track}",
-                    hint=f"wait until `tiercast rollout --app {own.track}` shows no unfinished release",
+                    hint=f"wait until `tiercast rollout --app {own.track}` shows no unfinished release, or "
+                    f"start that release with {start_command(own)}",
                 )
 
 
 def _with_overtake_hint(
-    error: errors.ConflictError, record: rollout_record.Record, change: request.ChangeRequest
+    error: errors.ConflictError, record: rollout_record.Record, proposal: request.Proposal
 ) -> errors.ConflictError:
-    can_be_urgent = not (change.options.urgent or change.prepare_only or change.adopted)
+    change, is_foreign = proposal.request, proposal.caller.team is not None and record.changes_shared_part
+    can_be_urgent = not (change.options.urgent or change.prepare_only or change.adopted or is_foreign)
     if can_be_urgent and not (record.migration or record.awaits_confirmation):
         error.hint += "; to let a small change pass the rollout, add `--urgent`"
     return error
 
 
-def rollout_conflict_error(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
+def rollout_conflict_error(
+    record: rollout_record.Record, detail: str = "", ctx: context.RequestContext | None = None
+) -> errors.ConflictError:
     """Return the error for a change that conflicts with a rollout in progress. The error names the rollout, and its
-    hint lists the commands that end the rollout.
+    hint lists the commands that end the rollout. With `ctx`, the hint also says when the rollout should end.
     """
     next_command = _NEXT_COMMAND[record.state]
+    if ctx is not None and record.state is rollout_record.State.RUNNING and not record.is_system_wide:
+        next_command = _describe_wait(ctx, record)
     if record.awaits_confirmation and record.current is None:
         next_command, detail = (
             "confirm the change with `tiercast rollout confirm`",
@@ -236,10 +242,34 @@ def rollout_conflict_error(record: rollout_record.Record, detail: str = "") -> e
     hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
     if len(record.applications) > 1 and not (record.activated or record.is_system_wide):
         hint += " and the whole document, because it is a joint release"
+    if record.applications:
+        is_of_team = len(record.applications) == 1 and not record.changes_shared_part
+        hint += f"; only an administrator{f' or the team of {record.applications[0]}' * is_of_team} may control it"
     return request.InProgressError(
         f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
         hint=scope_hint_to_release(hint, record),
     )
+
+
+def _describe_wait(ctx: context.RequestContext, record: rollout_record.Record) -> str:
+    """Say when a running rollout ends if its programs start promptly, and how to end its wait for windows."""
+    own = tracks.context_for_track(ctx, record.applications[0] if len(record.applications) == 1 else tracks.JOINT)
+    view, end, advice = own.convergence, ctx.clock.wall(), ""
+    for step in record.steps[record.step :]:
+        acks = ((view.targets[one].site, view.facts[one].ack) for one in step.servers if one in view.targets)
+        sites = {site for site, ack in acks if ack and not record.is_contained_in(ack.version)}
+        awaited = {site: conditions.window_of(own, record.policy, own.state.document, site) for site in sites}
+        if not record.ignores_window and (opening := windows.last_opening(own, awaited.items(), end)) > end:
+            end, advice = opening, ", end its wait for the windows with `tiercast rollout resume --now`"
+        end += step.healthy_s
+    return f"wait for the rollout to end at about {wording.format_time(end)} (see `tiercast rollout`){advice}"
+
+
+def start_command(ctx: context.RequestContext) -> str:
+    """Return the command that starts the changes for whose windows the application of a track waits."""
+    command = "`tiercast rollout resume --now`"
+    joint = [one for one in ctx.root.state.latest_rollout.unfinished if ctx.track in one.applications]
+    return scope_hint_to_release(command, joint[-1]) if joint else scope_hint_to_application(command, ctx.track)
 
 
 def scope_hint_to_release(text: str, record: rollout_record.Record) -> str:

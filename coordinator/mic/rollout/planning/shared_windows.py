@@ -29,7 +29,7 @@ _Side = application_calls.Side
 Call = application_calls.Call
 _CONTINUE = "resume, retry or abort that release first; `tiercast rollout` lists it"
 _KEEP_WINDOW = (
-    "start the waiting change first with `tiercast rollout resume --now`, "
+    "start the waiting change first with `tiercast rollout resume --now` (as an administrator), "
     "or leave the windows as they are and pass --window '{}'"
 )
 

@@ -48,11 +48,10 @@ from coordinator.mic.rollout.planning import (
 )
 from coordinator.mic.rollout.tracks import composition, request
 from coordinator.mic.state import state as mic_state
-from coordinator.mic.state.rollout_record import Policy, Record
+from coordinator.mic.state.rollout_record import Policy, Record, State
 from coordinator.support import wording
 
 _ASK = "ask an administrator to apply the change"
-_WAIT = "try again when that release has finished, or ask an administrator"
 
 
 def check_proposal(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -72,7 +71,8 @@ def check_proposal(ctx: context.RequestContext, proposal: request.Proposal) -> N
     if others := sorted(set(proposal.applications) - team.applications):
         raise deploy_rules.refusal(team.applications, f"the change also alters {wording.listing(others)}", _ASK)
     if joint is not None:
-        raise deploy_rules.refusal(team.applications, f"{guards.describe(joint)} is in progress", _WAIT)
+        hint = guards.rollout_conflict_error(joint, ctx=ctx).hint
+        raise deploy_rules.refusal(team.applications, f"{guards.describe(joint)} is in progress", hint)
     raise deploy_rules.refusal(team.applications, "the change needs a joint release", _ASK)
 
 
@@ -95,9 +95,9 @@ async def check_steering(ctx: context.RequestContext, caller: context.Caller, ac
         raise deploy_rules.refusal(team.applications, f"{subject} is not the team's own release")
     for record in await platform_waits.foreign_releases(own):
         if record in named and (action.revision or record.id == getattr(latest.record, "id", "")):
-            raise _foreign_error(team, record, "act on")
+            raise _foreign_error(ctx, team, record, "act on")
         if action.now and not record.activated:
-            raise _foreign_error(team, record, "hurry")
+            raise _foreign_error(ctx, team, record, "hurry")
     waits = await waits_with(own, own.state.expanded) if action.now else {}
     if waiting := {server: wait for server, wait in waits.items() if wait.window}:
         raise _hurry_error(own, team.applications, waiting, suggests_window=False)
@@ -140,12 +140,13 @@ async def check_transaction(
     whole, documents = ctx.root.state, tuple(documents)
     if documents and whole.prepared and not any(latest.staged for latest in whole.tracks.values()):
         cause = f"it would withdraw revision {whole.prepared.record.revision}, which an administrator has prepared"
-        raise deploy_rules.refusal(team.applications, cause, _WAIT)
+        hint = "it waits until an administrator runs `tiercast apply --prepared` or `tiercast apply --withdraw`"
+        raise deploy_rules.refusal(team.applications, cause, hint)
     for record in await platform_waits.foreign_releases(ctx):
         if _is_disturbed(ctx, record, after):
-            raise _foreign_error(team, record, "end or alter")
+            raise _foreign_error(ctx, team, record, "end or alter")
         if not record.activated and _entries_of(ctx, record, ctx.state) != _entries_of(ctx, record, after):
-            raise _foreign_error(team, record, "hurry")
+            raise _foreign_error(ctx, team, record, "hurry")
     waits = await platform_waits.waiting_servers(ctx)
     if hurried := platform_waits.hurried_servers(ctx, waits, after):
         raise _hurry_error(ctx, team.applications, {server: waits[server] for server in hurried})
@@ -172,9 +173,9 @@ async def _check_followers(
         )
     for document, revision in revisions:
         if following := await followers.servers_following_secret(ctx, waits, after, document, revision):
-            subject = describe_waits(ctx, {server: waits[server] for server in following})
-            cause = f"sharing the new version of {min(following.values())} would hurry {subject}"
-            raise deploy_rules.refusal(own, cause, _WAIT)
+            hurried = {server: waits[server] for server in following}
+            cause = f"sharing the new version of {min(following.values())} would hurry {describe_waits(ctx, hurried)}"
+            raise deploy_rules.refusal(own, cause, describe_end(ctx, hurried))
 
 
 async def check_automatic_change(ctx: context.RequestContext, after: mic_state.State) -> None:
@@ -424,6 +425,19 @@ def describe_waits(ctx: context.RequestContext, waits: platform_waits.Waits) -> 
     return f"{wording.listing(subjects)}, which {wording.listing(servers)} must still start"
 
 
+def describe_end(ctx: context.RequestContext, waits: platform_waits.Waits) -> str:
+    """Say when the servers stop waiting for foreign changes, and how an administrator can end the wait earlier."""
+    subjects = {wait.subject for wait in waits.values() if wait.is_halted}
+    if halted := next((one for one in ctx.root.state.unfinished_releases if guards.describe(one) in subjects), None):
+        end, action = f"that release is {halted.state}", "resume" if halted.state is State.PAUSED else "retry"
+        command = guards.scope_hint_to_release(f"`tiercast rollout {action}`", halted)
+    else:
+        awaited = ((ctx.convergence.targets[server].site, wait.window) for server, wait in waits.items())
+        end = f"the last window opens at {wording.format_time(windows.last_opening(ctx, awaited, ctx.clock.wall()))}"
+        command = guards.start_command(ctx)
+    return f"{end}; only an administrator can end that wait now, with {command}"
+
+
 def _hurry_error(
     ctx: context.RequestContext,
     own: frozenset[str],
@@ -433,7 +447,7 @@ def _hurry_error(
 ) -> errors.NotAllowedError:
     first = next(iter(waits.values()))
     window = first.window if suggests_window and not first.is_halted else ""
-    hint = f"let your change wait too, with --window {window!r}; or {_WAIT}" if window else _WAIT
+    hint = f"let your change wait too, with --window {window!r}; " * bool(window) + describe_end(ctx, waits)
     return deploy_rules.refusal(own, f"it would hurry {describe_waits(ctx, waits)}", hint)
 
 
@@ -441,6 +455,8 @@ def _entries_of(ctx: context.RequestContext, record: Record, state: mic_state.St
     return [one for one in pending.changes_of(ctx, state) if one.change.revision == record.version.revision]
 
 
-def _foreign_error(team: context.Team, record: Record, effect: str) -> errors.NotAllowedError:
+def _foreign_error(
+    ctx: context.RequestContext, team: context.Team, record: Record, effect: str
+) -> errors.NotAllowedError:
     cause = f"it would {effect} {guards.describe(record)}, which changes more than the application's section"
-    return deploy_rules.refusal(team.applications, cause, _WAIT)
+    return deploy_rules.refusal(team.applications, cause, guards.rollout_conflict_error(record, ctx=ctx).hint)

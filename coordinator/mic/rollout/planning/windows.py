@@ -5,7 +5,7 @@ server agent decides on its own when its window is open, under the `conditions` 
 the servers that must not restart yet.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from coordinator import errors, features, names
 from coordinator.config import (
@@ -131,6 +131,13 @@ def awaited_window(ctx: context.RequestContext) -> str:
     view = ctx.convergence
     waiting = (restart for server, restart in pending.restarts_by_server(ctx).items() if view.facts[server].links)
     return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
+
+
+def last_opening(ctx: context.RequestContext, awaited: Iterable[tuple[names.SiteName, str]], wall: float) -> float:
+    """Return the Unix time, from `wall` onwards, by which the window of each of these sites has opened."""
+    zones = {(window, rollout_settings.timezone(ctx.state.document, site)) for site, window in awaited if window}
+    openings = (maintenance_windows.Window.parse(window).next_opening(wall, zone) for window, zone in zones)
+    return max((one.timestamp() for one in openings), default=wall)
 
 
 def check_can_wait(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -286,16 +293,18 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
         return
     view = ctx.convergence
     changed = {location.server for change in proposal.plan.difference.roles for location in change.locations}
-    bound = sorted(
-        view.targets[server].name
+    bound = [
+        (view.targets[server], restart)
         for server, restart in pending.restarts_by_server(ctx).items()
         if restart.conditions.together and restart.conditions.period and view.targets[server].name in changed
-    )
+    ]
     if bound:
+        end = last_opening(ctx, ((entry.site, one.conditions.period) for entry, one in bound), ctx.clock.wall())
         raise errors.RefusedError(
             "the change cannot pass a waiting change that all its servers must start together, including "
-            f"{wording.listing(bound)}",
-            hint="start the waiting change first with `tiercast rollout resume --now`",
+            f"{wording.listing(sorted(entry.name for entry, _ in bound))}",
+            hint=f"revision {bound[0][1].revision} starts at {wording.format_time(end)}; an administrator can start it "
+            "now with `tiercast rollout resume --now`",
         )
 
 

@@ -79,8 +79,4 @@ def _describe_wait(ctx: context.RequestContext) -> str:
 async def _command_to_start(ctx: context.RequestContext, proposal: request.Proposal) -> str:
     if ctx.track and proposal.is_unchanged and await pins.servers_waiting_for_pin(ctx, proposal.request):
         return f"to start the pin now, repeat the command with `--app {ctx.track}`"
-    command = "to start the waiting changes now, run `tiercast rollout resume --now`"
-    joint = [one for one in ctx.root.state.latest_rollout.unfinished if ctx.track in one.applications]
-    if joint:
-        return guards.scope_hint_to_release(command, joint[-1])
-    return guards.scope_hint_to_application(command, ctx.track)
+    return f"to start the waiting changes now, run {guards.start_command(ctx)}"
