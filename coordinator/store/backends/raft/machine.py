@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
@@ -19,6 +20,8 @@ from coordinator.store import commands, leases, mvcc
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import feature_levels, log, messages, pending
 from coordinator.store.backends.raft.disk import recovery
+
+SMALL_TXN_OPERATIONS: Final = 8  # enough for a put together with the records that the coordinator adds to it
 
 
 class _Prepared(msgspec.Struct, frozen=True):
@@ -37,6 +40,10 @@ class StateMachine:
     def __init__(self, opened: recovery.OpenedMember, clock: effects.Clock) -> None:
         self.replica = replica.Replica(opened.state)
         self.applied = opened.raft_log.prev.index
+        self.bulk_operations = 0
+        """The operations of large transactions since the last snapshot. Replaying one costs about as much as replaying
+        a small entry.
+        """
         self.pending = pending.PendingCalls()
         identity = opened.identity
         others = (item for item in identity.members if item != identity.member)
@@ -88,12 +95,14 @@ class StateMachine:
                 self.before_upgrade = (command.level, self.applied, before)
             if self._leases is not None:
                 self._leases.on_applied(command, result, after, now)
+        elif (count := len(command.success) + len(command.failure)) > SMALL_TXN_OPERATIONS:
+            self.bulk_operations += count
         return result
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:
         """Replace the applied state with a snapshot that ends at `end`."""
         self.replica.replace(state)
-        self.applied = end.index
+        self.applied, self.bulk_operations = end.index, 0
         self.pending.fail_up_to(end.index)
 
     def on_leader_changed(self, output: messages.LeaderChanged) -> None:

@@ -228,7 +228,7 @@ class Member:
     async def snapshot_now(self) -> None:
         """Take a snapshot of the applied state and remove the journal files that the snapshot covers."""
         header = self.snapshot_header()
-        self._snapshot_at, self._logged_bytes = header.end.index, 0
+        self._snapshot_at, self._logged_bytes, self.machine.bulk_operations = header.end.index, 0, 0
         await self.compactor.take_snapshot(header, self.state)
         end = header.end.index
         compact_index = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
@@ -496,7 +496,8 @@ class Member:
         # The threshold is at least the size of the state. A growing state is thus written at most twice: once to the
         # log and once to a snapshot.
         threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
-        if self._logged_bytes < threshold_bytes and self.applied_index - self._snapshot_at < SNAPSHOT_ENTRIES:
+        entries = self.applied_index - self._snapshot_at + self.machine.bulk_operations
+        if self._logged_bytes < threshold_bytes and entries < SNAPSHOT_ENTRIES:
             return
         if not self.compactor.is_busy:
             self._snapshot = self._loop.create_task(self._snapshot_quietly())

@@ -70,6 +70,20 @@ async def test_other_tasks_run_while_a_long_journal_is_replayed(monkeypatch: pyt
     assert len(seen) >= 6
 
 
+@pytest.mark.parametrize(("operations", "replayed"), [(9, 1), (8, 4)])
+async def test_the_operations_of_large_transactions_count_towards_the_next_snapshot(monkeypatch, operations, replayed):
+    monkeypatch.setattr(member, "SNAPSHOT_ENTRIES", 30)
+    disk = store_disk.FakeFiles()
+    running = Running(disk)
+    overwrite = commands.Txn(success=tuple(commands.put(b"/k%d" % number, b"v") for number in range(operations)))
+    for _ in range(4):
+        await (await running.member.propose(commands.encode(overwrite))).result
+        if running.member._snapshot is not None:
+            await running.member._snapshot
+    await running.member.close()
+    assert 4 - recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(2)).state.revision == replayed
+
+
 async def test_writes_are_rejected_without_effect_while_the_disk_is_full() -> None:
     disk = store_disk.FakeFiles()
     running = Running(disk)
