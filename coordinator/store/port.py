@@ -200,6 +200,13 @@ class Replicated(Protocol):
         """Return whether `local` is linearizable, because this member is the only one and is working."""
         ...
 
+    def confirm(self, on_confirmed: Callable[[bool], None]) -> None:
+        """Make one attempt at a read barrier. `on_confirmed` is called once, perhaps at once, and must not raise. If it
+        gets True, a majority has confirmed the leader since this call, so `local` is linearizable. It gets False if
+        this member is not the leader, or if the confirmation takes too long.
+        """
+        ...
+
     def submit(self, txn: commands.Txn, on_finished: Callable[[TxnResult | None], None]) -> None:
         """Make one attempt to commit a transaction that is within the store's limits. `on_finished` is called once,
         perhaps at once, and must not raise. If the transaction has had no effect, for example because this member is

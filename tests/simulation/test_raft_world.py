@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.store.backends.raft import messages
+from coordinator.store.backends.raft import leadership, messages
 from coordinator.store.backends.raft.disk import journal, transfer
 from tests.support import raft_world, world_seeds
 
@@ -70,6 +70,21 @@ def test_seeds_that_failed_once_with_small_files_hold(monkeypatch: pytest.Monkey
 )
 def test_seeds_that_failed_once_hold(seed: int) -> None:
     lived(seed)
+
+
+def test_the_simulation_notices_a_read_that_only_an_earlier_response_confirms(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The fault is planted in the rounds that go to only some of the followers, so the simulation must reach those."""
+    start_round = leadership.LeaderState._start_round
+
+    def trust_the_fastest(self, commit):
+        outputs = start_round(self, commit)
+        for member in self._fastest:
+            self.others[member].round = self._round
+        return outputs
+
+    monkeypatch.setattr(leadership.LeaderState, "_start_round", trust_the_fastest)
+    with pytest.raises(AssertionError, match="not confirmed by a majority"):
+        lived(1)
 
 
 def test_a_seed_gives_the_same_life_twice() -> None:

@@ -85,9 +85,8 @@ def leases_by_the_clock(patch: pytest.MonkeyPatch) -> None:
 
 
 RARE: Mapping[Callable[[pytest.MonkeyPatch], None], int] = {
-    no_room_for_votes: 35,
-    nothing_sent_again: 22,
-    leases_by_the_clock: 175,
+    no_room_for_votes: 5,
+    nothing_sent_again: 7,
 }
 """Seeds that are known to expose a rare bug. They run first to save time, and all other seeds follow."""
 BUGS = (said_before_synced, leads_without_room, no_room_for_votes, nothing_sent_again, leases_by_the_clock)

@@ -3,9 +3,11 @@ reorders messages.
 
 It runs the production code: core, journal, snapshot, recovery, transfer. Only time, messages and the disk are
 simulated. Every step is checked: one leader per term, matching logs, leaders with all committed entries, one order of
-application, no acknowledged write lost, no read that misses an earlier acknowledged write.
+application, no acknowledged write lost, no read that misses an earlier acknowledged write, and no read
+before a majority has received a message that the leader sent after the read began.
 """
 
+import functools
 import heapq
 import itertools
 import random
@@ -32,6 +34,8 @@ class Read(msgspec.Struct, frozen=True):
     at: float
     newest: bytes = b""
     """The write that was acknowledged last."""
+    following: int = 0
+    """The number of reads that the client makes directly afterwards. They go to only some of the followers."""
 
 
 Batch = tuple[list[messages.Output], list[messages.Persist]]
@@ -105,6 +109,14 @@ class Node:
             return
         self.inbox.append(event)
         self.process_inputs()
+
+    def start_read(self, ticket: int) -> None:
+        """As in production, a read reaches the core at once, even while the disk is busy."""
+        outputs = self.core.handle(messages.Read(ticket), self.clock)
+        for output in outputs:
+            if isinstance(output, messages.Send) and output.early:
+                self.world.send(self.name, output.to, output.message)
+        self.perform(outputs)
 
     def process_inputs(self) -> None:
         if not self.busy:
@@ -212,6 +224,8 @@ class Node:
     def read(self, read: Read, index: int) -> None:
         assert index <= self.applied, "a leader has applied what it has committed"
         self.world.has_read(self, read)
+        if read.following:
+            self.world.after(0.0, lambda: self.world.request_read(self, read.following - 1))
 
     def save_chunk(self, sender: str, chunk: messages.InstallSnapshot) -> None:
         saved = self.incoming.save_chunk(self.core.term, chunk)
@@ -296,6 +310,8 @@ class World:
         self.latency = self.source.choice(((0.001, 0.01), (0.01, 0.1), (0.05, 0.25)))
         self.similar_timeouts = self.source.random() < 0.5
         self.blocked: set[tuple[str, str]] = set()
+        self.delivered: dict[tuple[str, str], float] = {}
+        """For each sender and receiver, when the newest `AppendEntries` that has arrived was sent."""
         self.names = tuple(f"m{at}" for at in range(size))
         self.log: dict[int, log.Entry] = {}
         self.commit_terms: dict[int, int] = {}
@@ -338,7 +354,12 @@ class World:
             if self.source.random() < self.loss:
                 continue
             delay = self.source.uniform(*self.latency) * (10 if self.source.random() < self.duplication else 1)
-            self.after(delay, lambda: self.arrive(sender, to, message))
+            self.after(delay, functools.partial(self.deliver, sender, to, message, self.now))
+
+    def deliver(self, sender: str, to: str, message: messages.Message, sent_at: float) -> None:
+        if isinstance(message, messages.AppendEntries) and (sender, to) not in self.blocked:
+            self.delivered[sender, to] = max(sent_at, self.delivered.get((sender, to), 0.0))
+        self.arrive(sender, to, message)
 
     def arrive(self, sender: str, to: str, message: messages.Message) -> None:
         if (sender, to) not in self.blocked:
@@ -356,7 +377,7 @@ class World:
             if self.source.random() < 0.7:
                 self.write(node, self.source.randrange(1, 4))
             else:
-                self.request_read(node)
+                self.request_read(node, following=self.source.randrange(4))
         if self.now < until:
             self.after(self.source.expovariate(1 / 0.05), lambda: self.clients(until))
 
@@ -370,10 +391,11 @@ class World:
             items.append((number, data))
         node.enqueue_input(messages.Propose(tuple(items)))
 
-    def request_read(self, node: Node) -> None:
-        ticket = next(self._numbers)
-        node.reads[ticket] = Read(len(self.done), self.now, next(reversed(self.done), b""))
-        node.enqueue_input(messages.Read(ticket))
+    def request_read(self, node: Node, following: int = 0) -> None:
+        if node.up and not node.paused:
+            ticket = next(self._numbers)
+            node.reads[ticket] = Read(len(self.done), self.now, next(reversed(self.done), b""), following)
+            node.start_read(ticket)
 
     # Faults.
 
@@ -432,7 +454,13 @@ class World:
 
     # Checks.
 
+    def check_majority(self, node: Node, read: Read) -> None:
+        """No clock and no earlier response can confirm a read."""
+        reached = sum(self.delivered.get((node.name, other), -1.0) >= read.at for other in self.names)
+        assert 1 + reached > len(self.names) // 2, "I10: a read was not confirmed by a majority"
+
     def has_read(self, node: Node, read: Read) -> None:
+        self.check_majority(node, read)
         missed = bool(read.newest) and node.state.keys.get(key_of(read.newest)) is None
         missed = missed or len(node.state.keys) < read.acknowledged
         assert not missed, "I10: a read missed what was acknowledged before it"
@@ -474,6 +502,7 @@ class World:
         self.check_logs()
         leaders = [n for n in self.nodes.values() if n.core.leader_state is not None]
         assert len(leaders) == 1, "one member leads"
+        assert not any(node.reads for node in self.nodes.values()), "a read got no response"
         committed = {entry.data for entry in self.log.values()}
         assert set(self.done) <= committed, "I4: something acknowledged is gone"
         assert not self.declined & committed, "I13: something was done of which a client was told that it was not"

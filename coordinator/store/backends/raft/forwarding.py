@@ -122,8 +122,10 @@ class Forwarder:
     def on_frame(self, sender: str, frame: messages.Frame) -> None:
         self._member.record_contact(sender)
         match frame:
-            case messages.AppendEntries() | messages.AppendResponse():  # the most frequent frames come first
+            case messages.AppendEntries() if frame.entries:  # the most frequent frames come first
                 self._member.enqueue_input(messages.Received(sender, frame))
+            case messages.AppendEntries() | messages.AppendResponse():
+                self._member.receive(messages.Received(sender, frame))
             case messages.Forward():
                 self._member.sender.record_forwarding(sender)
                 self._serve(self._propose_for(sender, frame), sender, messages.ForwardResponse(frame.ticket, None))

@@ -98,6 +98,12 @@ class LeaderState:
         self._round = 0
         self._confirmed_round = 0
         self._barriers: list[_Barrier] = []
+        self._open_round = 0
+        """The last round that was started with a heartbeat to every follower."""
+        self._fastest: list[str] = []
+        """The followers that were the first to confirm that round. The next heartbeat to every follower empties the
+        list.
+        """
         self.others = {member: Progress(raft_log.last.index + 1, now) for member in others}
         self.members_with_summary: Collection[str] = ()
         """The members whose version understands the `LostEntriesNotice` message, which tells a member that it has lost
@@ -169,7 +175,8 @@ class LeaderState:
         follower's log again.
         """
         if self._barriers and self._round == self._confirmed_round:
-            self._round += 1
+            self._open_round = self._round = self._round + 1
+        self._fastest = []
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
             progress.stalled_heartbeats += 1
@@ -323,7 +330,21 @@ class LeaderState:
         """
         idle = self._round == self._confirmed_round
         self._barriers.append(_Barrier(ticket, self._round + 1))
-        return self.heartbeat(commit) if idle and self.others else []
+        return self._start_round(commit) if idle and self.others else []
+
+    def _start_round(self, commit: int) -> list[messages.Output]:
+        """Start a round of heartbeats for the waiting barriers.
+
+        The first round after each periodic heartbeat goes to every follower. Further rounds go only to the followers
+        that responded first, which form a majority with the leader, unless one of them may be waiting for its disk. If
+        such a follower fails, the next periodic heartbeat carries the round to the others.
+        """
+        last, others = self._log.last_index, self.others
+        idle = [member for member in self._fastest if others[member].match == last]
+        if len(idle) < self._majority_size - 1:
+            return self.heartbeat(commit)
+        self._round += 1
+        return [self._heartbeat_message(member, others[member], commit) for member in idle]
 
     def complete_read_barriers(self, commit: int) -> list[messages.Output]:
         """Complete the read barriers for which a majority has confirmed this member's leadership. If other barriers
@@ -342,8 +363,10 @@ class LeaderState:
         ready = [b for b in self._barriers if b.round <= self._confirmed_round]
         self._barriers = [b for b in self._barriers if b.round > self._confirmed_round]
         outputs: list[messages.Output] = [messages.ReadReady(b.ticket, commit) for b in ready]
+        if ready and self._confirmed_round == self._open_round:
+            self._fastest = [member for member, progress in self.others.items() if progress.round >= self._open_round]
         if self._barriers and self._round == self._confirmed_round:
-            outputs += self.heartbeat(commit)
+            outputs += self._start_round(commit)
         return outputs
 
     def decline_read_barriers(self) -> list[messages.Output]:

@@ -26,6 +26,7 @@ from coordinator.store.backends.raft import (
     announcements,
     catching_up,
     commit_notes,
+    confirmations,
     core,
     disk_space,
     level_raising,
@@ -48,6 +49,7 @@ KEEP_BYTES: Final = 64 * 1024 * 1024  # size limit of the retained entries, whic
 # A leadership transfer takes two messages and two syncs. After this long, an election would be just as fast.
 RESIGN_S: Final = 0.5
 _DATA: Final = operator.attrgetter("data")
+_NEED_NO_LOOP: Final = frozenset({messages.Send, messages.ReadReady})
 
 
 class Links(Protocol):
@@ -102,6 +104,9 @@ class Member:
         self.disk_space = disk_space.DiskSpace(opened.writer, alone=self.alone)
         self._inputs: list[messages.Input] = []
         self._proposals = proposal_queue.ProposalQueue()
+        self._confirmations = confirmations.Confirmations(self.machine)
+        self._carried: list[messages.Output] = []
+        """Outputs that `receive` has left to the main loop. They come before the outputs of any other input."""
         self._sleep: asyncio.Future[None] | None = None
         """What the main loop waits for while it has nothing to do."""
         self._timer: asyncio.TimerHandle | None = None
@@ -173,8 +178,7 @@ class Member:
         self.check_available()
         ticket, confirmed = self.machine.pending.add_read_barrier()
         try:
-            # A read guarantees nothing new, so it need not wait for the disk.
-            self._perform(self.core.handle(messages.Read(ticket), self._clock.monotonic()))
+            self._start_read(ticket)
             index = await confirmed
             await self.wait_applied(index)
         except errors.NoQuorumError:
@@ -182,6 +186,17 @@ class Member:
         finally:
             self.machine.pending.remove_read_barrier(ticket)
         return True
+
+    def confirm(self, on_confirmed: Callable[[bool], None]) -> None:
+        """Like `barrier`, but with a callback. `port.Replicated.confirm` describes the results."""
+        if self._closing or self.core.leader_state is None or self.core.conflicting_members:
+            on_confirmed(False)
+        elif (ticket := self._confirmations.add(on_confirmed)) is not None:
+            self._start_read(ticket)
+
+    def _start_read(self, ticket: int) -> None:
+        # A read guarantees nothing new, so it need not wait for the disk.
+        self._perform(self.core.handle(messages.Read(ticket), self._clock.monotonic()))
 
     async def barrier_with_leader(self) -> None:
         """Wait until this member is the leader and its state contains every acknowledged write. If the member stops
@@ -200,6 +215,23 @@ class Member:
         """Queue an input for the Raft state machine."""
         self._inputs.append(event)
         self._wake()
+
+    def receive(self, event: messages.Received) -> None:
+        """Handle a heartbeat or its response. While the main loop sleeps, everything is durable and applied, so the
+        round trip of a read does not have to wake the loop.
+        """
+        if self._sleep is None or self._sleep.done() or self.disk_space.full or self.core.full:
+            self.enqueue_input(event)
+            return
+        try:
+            outputs = self.core.handle(event, self._clock.monotonic())
+            if _NEED_NO_LOOP.issuperset(map(type, outputs)):
+                self._perform(outputs)
+            else:
+                self._carried += outputs
+                self._wake()
+        except Exception as error:  # noqa: BLE001 as in `_run`
+            self._fail(error)
 
     def record_contact(self, other: str) -> None:
         """Record that a frame has arrived from another member."""
@@ -333,7 +365,7 @@ class Member:
 
     def _is_idle(self) -> bool:
         """Return whether `_start_batch` would find nothing to do. If so, only a new input or a timer wakes the loop."""
-        if self._inputs or self._proposals or self.disk_space.full != self.core.full:
+        if self._carried or self._inputs or self._proposals or self.disk_space.full != self.core.full:
             return False
         now = self._clock.monotonic()
         is_due = now >= self.core.deadline or now >= self.machine.deadline or now >= self._notes.at
@@ -343,7 +375,9 @@ class Member:
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
         the new batch, or None if there is nothing to do.
         """
-        outputs: list[messages.Output] = []
+        outputs, self._carried = self._carried, []
+        if outputs:
+            return self._send_and_write(outputs)
         for expire in self.machine.due_lease_expiries():
             self._queue(expire)
         if self._inputs or not self._proposals or self._clock.monotonic() >= self.core.deadline:
@@ -583,6 +617,7 @@ class Member:
             self._timer.cancel()
         self._proposals.fail_all(error)
         self.machine.pending.fail_all(error)
+        self._confirmations.close()
         self.machine.replica.close()
         self.machine.notify_change()
 

@@ -87,7 +87,7 @@ class PendingCalls:
     def __init__(self) -> None:
         self._tickets = 0
         self._proposed: dict[int, Queued] = {}
-        self._barriers: dict[int, asyncio.Future[int]] = {}
+        self._barriers: dict[int, Callable[[int | None], None]] = {}
         self._waiting: dict[int, _Waiter] = {}
         self._recent: dict[int, tuple[int, mvcc.Result]] = {}
 
@@ -99,14 +99,30 @@ class PendingCalls:
         self._proposed[self._tickets] = proposal
         return self._tickets
 
-    def add_read_barrier(self) -> tuple[int, "asyncio.Future[int]"]:
-        """Register a read barrier. Return its ticket number, and a future for the log index that must be applied
-        before the read. The future fails with `NoQuorumError` if the barrier cannot be confirmed.
+    def add_reader(self, on_ready: Callable[[int | None], None]) -> int:
+        """Register a read barrier, and return its ticket number. `on_ready` gets the log index that must be applied
+        before the read, or None if the barrier cannot be confirmed.
         """
         self._tickets += 1
+        self._barriers[self._tickets] = on_ready
+        return self._tickets
+
+    def add_read_barrier(self) -> tuple[int, "asyncio.Future[int]"]:
+        """Like `add_reader`, but also return a future for the index, which fails with `NoQuorumError` instead."""
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._barriers[self._tickets] = future
-        return self._tickets, future
+
+        def resolve(index: int | None) -> None:
+            if index is None:
+                fail_future(future, errors.NoQuorumError("the store currently has no leader"))
+            elif not future.done():
+                future.set_result(index)
+
+        return self.add_reader(resolve), future
+
+    def end_read_barrier(self, ticket: int, index: int | None) -> None:
+        """Pass `index` to the caller of a read barrier, unless the barrier has already ended."""
+        if (on_ready := self._barriers.pop(ticket, None)) is not None:
+            on_ready(index)
 
     def remove_read_barrier(self, ticket: int) -> None:
         self._barriers.pop(ticket, None)
@@ -121,18 +137,13 @@ class PendingCalls:
                 proposal.accepted.set_result(output.position)
 
     def on_declined(self, output: messages.Declined) -> None:
-        error = errors.NoQuorumError("the store currently has no leader")
         proposal = self._proposed.pop(output.ticket, None)
         if proposal is not None:
-            proposal.reject(error)
-        barrier = self._barriers.pop(output.ticket, None)
-        if barrier is not None:
-            fail_future(barrier, error)
+            proposal.reject(errors.NoQuorumError("the store currently has no leader"))
+        self.end_read_barrier(output.ticket, None)
 
     def on_read_ready(self, output: messages.ReadReady) -> None:
-        barrier = self._barriers.pop(output.ticket, None)
-        if barrier is not None and not barrier.done():
-            barrier.set_result(output.index)
+        self.end_read_barrier(output.ticket, output.index)
 
     def on_applied(self, entry: log.Entry, result: mvcc.Result) -> None:
         """Pass the result of an applied log entry to the waiting caller.
@@ -189,8 +200,8 @@ class PendingCalls:
             proposal.reject(error)
         for waiting in self._waiting.values():
             waiting.fail(errors.UnknownOutcomeError("the store stopped before the command was confirmed"))
-        for barrier in self._barriers.values():
-            fail_future(barrier, errors.NoQuorumError("the store has stopped"))
+        for ticket in tuple(self._barriers):
+            self.end_read_barrier(ticket, None)
 
     def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result] | Submission") -> None:
         before = self._waiting.get(position.index)

@@ -72,6 +72,12 @@ class RaftStore:
     def is_current(self) -> bool:
         return self._member.alone and self._member.is_running
 
+    def confirm(self, on_confirmed: Callable[[bool], None]) -> None:
+        if self._member.alone:
+            on_confirmed(self._member.is_running)
+        else:
+            self._member.confirm(on_confirmed)
+
     def submit(self, txn: commands.Txn, on_finished: Callable[[port.TxnResult | None], None]) -> None:
         self._member.submit(pending.Submission(commands.encode(txn), on_finished))
 

@@ -187,6 +187,46 @@ def test_a_read_waits_for_a_quorum_that_responded_after_the_request() -> None:
     assert messages.ReadReady(7, 1) in outputs
 
 
+def leader_after_a_read(members: tuple[str, ...], fastest: tuple[str, ...]) -> core.Core:
+    """Return a leader whose first read has gone to every follower, and was confirmed by the `fastest` ones."""
+    node = leader(members=members)
+    for other in members[1:]:
+        receive(node, other, messages.AppendResponse(node.term, success=True, index=1, round=0), 9.0)
+    assert [to for to, _message in sent(node.handle(messages.Read(1), 9.0))] == list(members[1:])
+    for other in (*fastest, *members[1:]):
+        receive(node, other, messages.AppendResponse(node.term, success=True, index=1, round=1), 9.0)
+    return node
+
+
+@pytest.mark.parametrize(
+    ("members", "fastest"), [((ONE, TWO, THREE), (THREE,)), ((ONE, TWO, THREE, FOUR, FIVE), (THREE, FIVE))]
+)
+def test_further_reads_go_only_to_the_fastest_majority_until_the_next_heartbeat(members, fastest) -> None:
+    node = leader_after_a_read(members, fastest)
+    for number in (2, 3):
+        assert tuple(to for to, _message in sent(node.handle(messages.Read(number), 9.0))) == fastest
+        response = messages.AppendResponse(node.term, success=True, index=1, round=number)
+        ready = [messages.ReadReady(number, 1) in receive(node, other, response, 9.0) for other in fastest]
+        assert ready == [False] * (len(fastest) - 1) + [True]
+    node.handle(messages.Tick(), node.deadline)
+    assert len(sent(node.handle(messages.Read(4), 9.2))) == len(members) - 1
+
+
+def test_the_next_heartbeat_confirms_a_read_whose_follower_has_failed() -> None:
+    node = leader_after_a_read((ONE, TWO, THREE), (THREE,))
+    node.handle(messages.Read(2), 9.0)
+    heartbeat = dict(sent(node.handle(messages.Tick(), node.deadline)))[TWO]
+    response = messages.AppendResponse(node.term, success=True, index=1, round=heartbeat.round)
+    assert messages.ReadReady(2, 1) in receive(node, TWO, response, 9.2)
+    assert TWO in dict(sent(node.handle(messages.Read(3), 9.2)))
+
+
+def test_a_read_goes_to_every_follower_while_the_fastest_one_is_writing() -> None:
+    node = leader_after_a_read((ONE, TWO, THREE), (THREE,))
+    node.handle(messages.Propose(((2, b"x"),)), 9.0)
+    assert [to for to, _message in sent(node.handle(messages.Read(3), 9.0))] == [TWO, THREE]
+
+
 def test_leader_serves_no_read_before_it_commits_an_entry_of_its_term() -> None:
     node = leader(1)
     node.handle(messages.Read(7), 9.1)
