@@ -266,24 +266,38 @@ async def authenticate(store: port.Store, text: str, wall: float, fallback: Toke
     return _account_if_unexpired(_require_matching_token(text, await find_token(store, identifier, fallback)), wall)
 
 
-def authenticate_locally(replica: port.Replicated, text: str, wall: float) -> Person | None:
+def authenticate_locally(replica: port.Replicated, text: str, wall: float, certified: str = "") -> Person | None:
     """Return the account of a token according to this member's own state, which may be stale. Return None if that
-    state has no such valid token, so that only `authenticate` rejects tokens.
+    state has no such valid token, so that only `authenticate` and `of_certificate` reject tokens.
+
+    Without a `text`, the token is the one with the id `certified`, for which a client certificate stands.
     """
-    identifier = tokens.public_id(text)
-    if identifier is None or (item := replica.local(token_key(identifier))) is None:
+    key = _key_of_credentials(text, certified)
+    if key is None or (item := replica.local(key)) is None:
         return None
     try:
-        record, person = _verify(text, item.value)
+        record, person = _verify(text, item.value) if text else _decode_token(item.value)
     except errors.UnauthenticatedError:
         return None
     return None if record.is_expired(wall) else person
 
 
 @functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
-def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
-    record = _require_matching_token(text, TOKEN.decode(stored))
+def _key_of_credentials(text: str, certified: str) -> bytes | None:
+    identifier = tokens.public_id(text) if text else certified
+    return token_key(identifier) if identifier else None
+
+
+@functools.lru_cache(maxsize=256)
+def _decode_token(stored: bytes) -> tuple[TokenRecord, Person]:
+    record = TOKEN.decode(stored)
     return record, record.person
+
+
+@functools.lru_cache(maxsize=256)
+def _verify(text: str, stored: bytes) -> tuple[TokenRecord, Person]:
+    record, person = _decode_token(stored)
+    return _require_matching_token(text, record), person
 
 
 def _require_matching_token(text: str, record: TokenRecord | None) -> TokenRecord:

@@ -1,4 +1,6 @@
-"""Puts that take the shortcut have at most one effect and a truthful result while the Raft leader changes or fails."""
+"""While the Raft leader changes or fails, puts that take the shortcut have at most one effect and a truthful result,
+and gets need a majority.
+"""
 
 import concurrent.futures
 
@@ -6,11 +8,13 @@ import anyio
 import msgspec
 import pytest
 
+from coordinator import errors
+from coordinator.api.direct import leader
 from coordinator.apitypes import base, frames
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import keys
 from coordinator.store import commands
-from coordinator.store.backends.raft import client_calls, core, leadership, messages
+from coordinator.store.backends.raft import client_calls, confirmations, core, leadership, messages
 from tests.support import conditions, direct_world
 
 pytestmark = pytest.mark.integration
@@ -44,9 +48,9 @@ def stored(system, key):
 
 def move_leader(system, successor):
     async def has_moved():
-        leader = await system.group.leader()
-        system.group.stores[leader]._member.transfer_leadership(successor)
-        return leader == successor
+        current = await system.group.leader()
+        system.group.stores[current]._member.transfer_leadership(successor)
+        return current == successor
 
     system.portal.call(conditions.eventually, has_moved)
 
@@ -172,3 +176,39 @@ def test_every_put_has_one_effect_while_the_leader_moves_and_stops(system, monke
         assert (item.version, item.mod_revision) == (len(revisions[number]), revisions[number][-1])
     assert {bool(result and result.succeeded) for result in system.outcomes} == {True, False}
     check_writes_proceed(system, monkeypatch)
+
+
+def get_frame(number):
+    return frames.Request(number, base.Verb.KV_GET, msgspec.json.encode(frames.GetBody("a")))
+
+
+def test_a_get_takes_the_shortcut_and_sees_the_put_before_it(system, monkeypatch):
+    keep_leader_while(system, monkeypatch, lambda: True)
+    monkeypatch.setattr(confirmations, "PATIENCE_S", direct_world.WITHIN_S)
+    peer, follower = system.peer(), system.group.stores[others(system)[0]]
+    monkeypatch.setattr(leader.Leader, "respond", None)
+    for number in range(1, 6):
+        system.portal.call(follower.commit, commands.Txn(success=(commands.put(keys.KV + b"a", b"%d" % number),)))
+        peer.send(get_frame(1), get_frame(2))
+        assert [msgspec.json.decode(peer.receive().body)["items"][0]["value"] for _ in range(2)] == [str(number)] * 2
+
+
+@pytest.mark.parametrize("end", ["steps down", "still leads", "too many reads"])
+def test_the_shortcut_declines_a_get_that_no_majority_confirms(system, monkeypatch, end):
+    is_cut = []
+    monkeypatch.setattr(confirmations, "PATIENCE_S", 0.01 if end == "still leads" else 3600.0)
+    monkeypatch.setattr(confirmations, "WAITING", 0 if end == "too many reads" else 10)
+    keep_leader_while(system, monkeypatch, lambda: end != "steps down" or not is_cut)
+    peer, route = system.peer(), system.world.store._links[1]
+
+    async def respond(*_given):
+        raise errors.NoQuorumError("the ordinary handler has got the request")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.Leader, "respond", respond)
+        patch.setattr(route, "on_frame", lambda *_received: None)
+        is_cut.append(True)
+        peer.send(get_frame(1))
+        assert peer.receive().code == "no_quorum"
+    assert not system.world.store._member._confirmations._waiting
+    system.portal.call(system.group.leader)

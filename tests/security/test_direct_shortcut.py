@@ -191,6 +191,12 @@ def test_a_put_cannot_use_a_lease_that_no_user_has_created(system):
     assert writer.put("app/x", lease=lease).code == "not_found"
 
 
+def test_a_put_cannot_use_a_lease_that_is_ending(system):
+    writer, lease = started(system), system.request(V.KV_GRANT, kv.Grant(ttl_s=60))["lease"]
+    system.mic.ctx.kv.leases._ending.add(lease)
+    assert writer.put("app/x", lease=lease).code == "not_found"
+
+
 def test_a_put_cannot_write_the_keys_of_a_server(system):
     document = msgspec.structs.replace(
         builders.document(), schema="tiercast/2", keys=model.Keys(report=("seen/{server}/",))

@@ -37,16 +37,15 @@ class Shortcut(Protocol):
     def identify(self) -> object:
         """Return what `Backend.identify` would return, or None to decline."""
 
-    def get(self, body: bytes) -> bytes | None:
-        """Return the body of the response, or None to decline."""
+    def start_get(self, body: bytes, on_finished: Callable[[kv.Ranged | None], None]) -> bool:
+        """Start a get, or return False to decline. `on_finished` gets the result, or None if the get is declined after
+        all. It may be called at once.
+        """
 
     def start_put(self, body: bytes, on_finished: Callable[[int | None], None]) -> bool:
         """Start a put, or return False to decline. `on_finished` later gets the put's revision, 0 if the put has had no
         effect, or None if that is unknown.
         """
-
-    def refund(self) -> None:
-        """Take back the charge to the rate limit for a started put, before the ordinary handler charges it again."""
 
 
 class Backend(Protocol):

@@ -7,11 +7,12 @@ from typing import Final
 import msgspec
 
 from coordinator import errors
-from coordinator.api.direct import backend
+from coordinator.api.direct import backend, shortcut
 from coordinator.apitypes import base, frames, kv, routes
 from coordinator.mic import dispatch, service
 from coordinator.mic.kv import single_keys, streams
 from coordinator.mic.request import context
+from coordinator.support import connection_errors
 
 _V = base.Verb
 VERBS: Final = frozenset(
@@ -58,8 +59,9 @@ class Leader:
         return await self._run(call, _V.KV_WATCH, start)
 
     def open_shortcut(self, token: str) -> backend.Shortcut | None:
-        replica = None if self._ctx.kv is None else self._ctx.kv.replica
-        return None if replica is None else single_keys.Shortcut(self._ctx, replica, token)
+        if self._ctx.kv is None or self._ctx.kv.replica is None:
+            return None
+        return shortcut.Shortcut(single_keys.Shortcut(self._ctx, connection_errors.Listener.DIRECT, token))
 
     def count(self, verb: str, code: str) -> None:
         self._requests[verb if verb in _COUNTED else "unknown", code] += 1

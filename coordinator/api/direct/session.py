@@ -79,7 +79,7 @@ class Session(asyncio.Protocol):
         self._id = secrets.token_hex(6)
         self._shortcut: backend.Shortcut | None = None
         self.calls: dict[int, asyncio.Task[None] | None] = {}
-        """The calls in progress. A put that has taken the shortcut has no task."""
+        """The calls in progress. A request that has taken the shortcut has no task."""
         self._call_bytes = 0
         self.waits: dict[int, asyncio.Task[None]] = {}
         self._windows: dict[int, _Window] = {}
@@ -226,29 +226,40 @@ class Session(asyncio.Protocol):
     def _try_shortcut(self, request: frames.Request) -> bool:
         if self._shortcut is None or len(request.body) > SHORTCUT_BYTES:
             return False
+        self.calls[request.number] = None
         if request.verb == _PUT:
-            self.calls[request.number] = None
             return self._shortcut.start_put(request.body, functools.partial(self._finish_put, request))
-        if request.verb != _GET or (body := self._shortcut.get(request.body)) is None:
-            return False
-        self._send_result(request, body)
-        return True
+        return request.verb == _GET and self._shortcut.start_get(
+            request.body, functools.partial(self._finish_get, request)
+        )
+
+    def _finish_get(self, request: frames.Request, result: kv.Ranged | None) -> None:
+        """Respond to a get that has taken the shortcut. The store calls this method, and must not see an exception."""
+        del self.calls[request.number]
+        try:
+            if result is None:
+                self._start_call(request)
+            else:
+                self._send_result(request, _encode_json(result))
+        except Exception as error:  # noqa: BLE001 as above
+            self._abort_after_crash(request, error)
 
     def _finish_put(self, request: frames.Request, revision: int | None) -> None:
-        """Respond to a put that has taken the shortcut. The store calls this method, and must not see an exception."""
+        """Like `_finish_get`, for a put."""
         del self.calls[request.number]
         try:
             if revision:
                 self._let_watchers_go_first()
                 self._send_result(request, _encode_json(kv.Done(revision=revision, responses=_PUT_RESPONSES)))
             else:
-                assert self._shortcut is not None
-                self._shortcut.refund()
                 self._start_call(request, is_doubtful=revision is None)
-        except Exception as error:  # noqa: BLE001 as above
-            connection_errors.count(connection_errors.Listener.DIRECT, error)
-            _LOG.crashed("request failed", verb=request.verb)
-            self._loop.call_soon(self._transport.abort)
+        except Exception as error:  # noqa: BLE001 the store must not see it
+            self._abort_after_crash(request, error)
+
+    def _abort_after_crash(self, request: frames.Request, error: Exception) -> None:
+        connection_errors.count(connection_errors.Listener.DIRECT, error)
+        _LOG.crashed("request failed", verb=request.verb)
+        self._loop.call_soon(self._transport.abort)
 
     def _let_watchers_go_first(self) -> None:
         """Hold the next response until the end of this iteration, in which its change reaches the watchers."""

@@ -16,7 +16,7 @@ from coordinator import errors, names
 from coordinator.domains import accounts
 from coordinator.mic.request import context as request_context
 from coordinator.propagation.protocol import objects
-from coordinator.trust import certificates, peers, tls
+from coordinator.trust import certificates, peers, tls, tokens
 
 AUTH_PROPERTY: Final = "x509_pem_cert"
 """The property of gRPC's auth context that holds the client certificate."""
@@ -93,6 +93,11 @@ class ClientCertificateChecker:
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         check_issuer(issuer, self._at.state.content.trust.content.roots, owner)
+
+
+def needs_own_check(certified: str, token: str) -> bool:
+    """Return whether the token of a certificate, which has the id `certified`, differs from the request's token."""
+    return bool(certified and token) and tokens.public_id(token) != certified
 
 
 def auth_context(session: ssl.SSLObject | None) -> dict[str, list[bytes]]:

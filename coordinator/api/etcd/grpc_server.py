@@ -47,6 +47,10 @@ class Method(msgspec.Struct, frozen=True):
     is_stream: bool = False
     only_reads: Callable[[Any], bool] = lambda _request: False
     """Returns whether a request changes nothing, so that the handler may run again."""
+    shortcut: Callable[[Any, "Call"], bool] | None = None
+    """Starts a small request without a task, or returns False to decline. It authorizes the caller, and later calls
+    `Call.end_shortcut` once. If it raises `TiercastError`, it has declined.
+    """
 
 
 def is_grpc(content_type: bytes) -> bool:
@@ -66,6 +70,9 @@ class Call(http2_server.Exchange):
         super().__init__(connection, stream)
         self._method = methods.get(stream.headers[b":path"], _UNKNOWN)
         self._deadline: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._outcome: bytes | errors.TiercastError | None = None
+        """The shortcut's response or error, if a task has to send it."""
         self.is_stream = self._method.is_stream
 
     def time_remaining(self) -> float | None:
@@ -98,12 +105,59 @@ class Call(http2_server.Exchange):
         trailers = _trailers(*refusals.status_and_message(error))
         self.finish(trailers if self.has_responded else _RESPONSE + trailers)
 
-    async def serve(self) -> None:
-        timer = None
+    def start(self) -> None:
         try:
-            if (timeout := self.stream.headers.get(b"grpc-timeout")) is not None:
-                loop, timeout_s = self.connection.loop, _parse_timeout(timeout)
-                self._deadline, timer = loop.time() + timeout_s, loop.call_later(timeout_s, self._expire)
+            if self._try_shortcut():
+                return
+        except (errors.TiercastError, protobuf.DecodeError):
+            pass  # the task reports it
+        except Exception as error:  # noqa: BLE001 the other calls of this connection must still start
+            connection_errors.report(connection_errors.Listener.ETCD, error)
+            self._outcome = _unexpected_error()
+        super().start()
+
+    def _try_shortcut(self) -> bool:
+        """Offer the method's shortcut a whole, small, uncompressed request. The request stays in the stream."""
+        method, stream, received = self._method, self.stream, self.stream.received
+        if method.shortcut is None or not stream.ended or self._is_over or not self.connection.is_trusted:
+            return False
+        if not _PREFIX.size < len(received) <= budgets.SMALL_BYTES or stream.headers[b":method"] != b"POST":
+            return False
+        if _PREFIX.unpack_from(received) != (0, len(received) - _PREFIX.size):
+            return False
+        self._start_deadline()
+        return method.shortcut(method.parse(bytes(received[_PREFIX.size :])), self)
+
+    def end_shortcut(self, to_response: Callable[[Any], Any], result: Any) -> None:
+        """Send the response that `to_response` returns for a shortcut's result, or the error that it raises. If it
+        returns None, the method's handler gets the request. The store calls this method, and must not see an exception.
+        """
+        try:
+            if (response := to_response(result)) is not None:
+                self._outcome = data = _encode_message(response)
+                self.respond_at_once(_RESPONSE, data, _OK)
+        except errors.TiercastError as error:
+            self._outcome = error
+        except Exception as error:  # noqa: BLE001 as above
+            connection_errors.report(connection_errors.Listener.ETCD, error)
+            self._outcome = _unexpected_error()
+        if not self._is_over:
+            super().start()
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self.connection.forget(self)
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+
+    async def serve(self) -> None:
+        try:
+            self._start_deadline()
             await self._respond()
         except errors.TiercastError as error:
             with contextlib.suppress(ConnectionError):
@@ -113,10 +167,13 @@ class Call(http2_server.Exchange):
             if not isinstance(error, ConnectionError):  # the client is gone
                 connection_errors.report(connection_errors.Listener.ETCD, error)
             if not self.stream.unsent:
-                self.reject(refusals.etcd_error(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
-        finally:
-            if timer is not None:
-                timer.cancel()
+                self.reject(_unexpected_error())
+
+    def _start_deadline(self) -> None:
+        """Start the timer for the client's deadline, unless it is running. Raises `EtcdError` for an invalid one."""
+        if self._timer is None and (timeout := self.stream.headers.get(b"grpc-timeout")) is not None:
+            loop, timeout_s = self.connection.loop, _parse_timeout(timeout)
+            self._deadline, self._timer = loop.time() + timeout_s, loop.call_later(timeout_s, self._expire)
 
     def _expire(self) -> None:
         if self.stream.unsent:  # a status cannot follow half of a message
@@ -127,6 +184,8 @@ class Call(http2_server.Exchange):
 
     async def _respond(self) -> None:
         method = self._method
+        if isinstance(self._outcome, errors.TiercastError):
+            raise self._outcome
         if method is _UNKNOWN or self.stream.headers[b":method"] != b"POST":
             raise refusals.etcd_error(_CODE.UNIMPLEMENTED, "tiercast: this method is not supported")
         if method.is_stream:
@@ -134,6 +193,8 @@ class Call(http2_server.Exchange):
                 await self.admit_long_lived_call(None)
             await method.handle(self, self)
             await self.drain()
+        elif self._outcome is not None:
+            await self.send(_RESPONSE, self._outcome)
         else:
             request = await self._read()
             if request is None:
@@ -206,6 +267,10 @@ def _trailers(status: grpc.StatusCode, detail: str) -> bytes:
 
 def _deadline_error() -> refusals.EtcdError:
     return refusals.etcd_error(_CODE.DEADLINE_EXCEEDED, "context deadline exceeded")
+
+
+def _unexpected_error() -> refusals.EtcdError:
+    return refusals.etcd_error(_CODE.UNKNOWN, "tiercast: an unexpected error occurred")
 
 
 def _truncation_error() -> refusals.EtcdError:

@@ -1,7 +1,8 @@
 """Serves the HTTP/2 connections of an etcd port on the process's own event loop.
 
-Each request runs in its own task, which is cancelled if the client cancels the request or disconnects. The responses
-that become ready in one iteration of the event loop are sent together.
+Each request runs in its own task, which is cancelled if the client cancels the request or disconnects. A request that
+has arrived whole may take a shortcut without a task, and counts towards the same limits. The responses that become
+ready in one iteration of the event loop are sent together.
 
 - The server keeps reading requests while a client's socket is full, and keeps little data in the socket. A lease
   renewal therefore does not wait for a large response on the same connection.
@@ -56,8 +57,11 @@ class Server:
         self.responses = budgets.PortMemoryBudget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
         self.scans = asyncio.Semaphore(SCANS)
         self.connections: set[Connection] = set()
-        self.calls: dict[Exchange, asyncio.Task[None]] = {}
+        self.calls: dict[Exchange, asyncio.Task[None] | None] = {}
+        """The calls in progress. A call that has taken a shortcut has no task."""
         self.is_closing = False
+        self.last_call_ended = asyncio.Event()
+        """Is set when the last call of a closing server ends."""
 
     async def serve(
         self, connected: socket.socket, context: ssl.SSLContext, client: connections.ClientConnection
@@ -89,14 +93,18 @@ class Server:
         for call in self.calls:
             if call.is_stream:
                 call.cancel()
-        if self.calls:
-            await asyncio.wait(self.calls.values(), timeout=grace_s)
+        await self._wait_for_calls(grace_s)
         for connection in tuple(self.connections):
             connection.close()
         while self.connections:
             await next(iter(self.connections)).lost.wait()
+        await self._wait_for_calls(grace_s)
+
+    async def _wait_for_calls(self, grace_s: float) -> None:
         if self.calls:
-            await asyncio.wait(self.calls.values(), timeout=grace_s)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(grace_s):
+                    await self.last_call_ended.wait()
 
 
 class Connection(asyncio.Protocol):
@@ -124,6 +132,8 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self._client_connection = client
         self._calls: dict[int, Exchange] = {}
+        self._opened: list[Exchange] = []
+        """The calls that start when the received data has been processed, because it usually contains their request."""
         self._transport: asyncio.Transport
         self._will_flush = self._was_used = self._is_full = self._is_deaf = False
         self._held = contextlib.ExitStack()
@@ -148,6 +158,10 @@ class Connection(asyncio.Protocol):
             self.http2.go_away(violation.code)
             self.close()
             return
+        finally:
+            opened, self._opened = self._opened, []
+            for call in opened:
+                call.start()
         self._client_connection.begun = self.http2.is_established
         if self._is_full and len(self.http2.output) > BACKLOG_BYTES and not self._is_deaf:
             self._is_deaf = True
@@ -225,8 +239,8 @@ class Connection(asyncio.Protocol):
         elif is_full or own >= 2 * limits.KV_ETCD_CONNECTION_STREAMS:  # with cancelled calls
             call.reject(errors.BusyError("too many concurrent calls"))
         else:
-            self._calls[stream.number] = call
-            server.calls[call] = self.loop.create_task(call.run())
+            self._calls[stream.number], server.calls[call] = call, None
+            self._opened.append(call)
 
     def progressed(self, stream: http2.Stream) -> None:
         if (call := self._calls.get(stream.number)) is not None and call.waiters:
@@ -237,9 +251,12 @@ class Connection(asyncio.Protocol):
             call.cancel()
 
     def forget(self, call: "Exchange") -> None:
-        """Remove a call whose task has ended."""
-        del self._calls[call.stream.number], self.server.calls[call]
+        """Remove a call that has ended."""
+        server = self.server
+        del self._calls[call.stream.number], server.calls[call]
         self.anonymous.discard(call)
+        if server.is_closing and not server.calls:
+            server.last_call_ended.set()
 
     def _cancel_calls(self) -> None:
         for call in self._calls.values():
@@ -294,6 +311,10 @@ class Exchange(responders.Responder):
 
     def header(self, name: str) -> str:
         return self.stream.headers.get(name.encode(), b"").decode("latin-1")
+
+    def start(self) -> None:
+        """Serve the request in a task."""
+        self.connection.server.calls[self] = self.connection.loop.create_task(self.run())
 
     async def run(self) -> None:
         """Serve the request unless it has already been cancelled, and then release its budgets."""

@@ -24,6 +24,7 @@ from coordinator.api.etcd import (
     kv,
     leases,
     service,
+    shortcut,
     transactions,
     watches,
 )
@@ -166,5 +167,6 @@ class Listener(Port):
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         methods = service.Service(served, certificates=certificates)
         gateway = json_gateway.Gateway(methods, ROWS)
-        super().__init__(methods.grpc_methods(ROWS), gateway.serve, certificates=certificates)
+        grpc_methods = shortcut.add_shortcuts(methods, methods.grpc_methods(ROWS))
+        super().__init__(grpc_methods, gateway.serve, certificates=certificates)
         served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self.measure

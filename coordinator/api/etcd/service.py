@@ -30,7 +30,6 @@ from coordinator.host import logs
 from coordinator.mic import service as mic_service
 from coordinator.mic.request import context as request_context
 from coordinator.support import connection_errors
-from coordinator.trust import tokens
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
@@ -229,7 +228,7 @@ class Service:
             await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
         token, token_id = context.token, self.certificates.unverified_token_id(context)
-        if token_id and token and tokens.public_id(token) != token_id:
+        if client_certificates.needs_own_check(token_id, token):
             await self.certificates.check_token(token_id)  # otherwise `run_authorized` checks this very token
         try:
             call = base.Call(token, source, "", b"")
@@ -276,8 +275,13 @@ async def fill_header(ctx: request_context.RequestContext, header: Any, revision
     header with `header` and copying it.
     """
     progress = await ctx.store.status() if ctx.kv is None or ctx.kv.replica is None else ctx.kv.replica
+    return set_header(ctx, header, revision or progress.revision, progress.term)
+
+
+def set_header(ctx: request_context.RequestContext, header: Any, revision: int, term: int) -> Any:
+    """Like `fill_header`, for a caller that knows the store's revision and Raft term."""
     header.cluster_id = numeric_id(ctx.deps.cluster)
     header.member_id = numeric_id(ctx.deps.server_id)
-    header.revision = revision or progress.revision
-    header.raft_term = progress.term or (0 if ctx.leadership is None else ctx.leadership.term)
+    header.revision = revision
+    header.raft_term = term or (0 if ctx.leadership is None else ctx.leadership.term)
     return header

@@ -63,15 +63,20 @@ def to_client_key(key: bytes) -> bytes:
     return key.removeprefix(keys.KV)
 
 
+def from_single_key(key: bytes) -> bytes:
+    """Return the store's key for a request without `range_end`. Raises `EtcdError` if the key is invalid."""
+    if not key:
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
+    return to_store_key(b"" if key == FROM_KEY else key)
+
+
 def from_request_range(key: bytes, range_end: bytes) -> Span:
     """Return the key range that `key` and `range_end` of a request describe. Raises `EtcdError` if the range is
     invalid.
     """
-    if not key and not range_end:
-        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
-    start = to_store_key(key.removeprefix(b"\0") if key == FROM_KEY else key)
     if not range_end:
-        return Span(start)
+        return Span(from_single_key(key))
+    start = from_single_key(key or FROM_KEY)
     if range_end == FROM_KEY:
         return Span(start, _END)
     return Span(start, min(to_store_key(range_end), _END)) if range_end > key else Span(start, start)

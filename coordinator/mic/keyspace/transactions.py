@@ -162,44 +162,55 @@ class Keyspace:
                 self._slots.release()
 
     def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int | None], None]) -> bool:
-        """Submit the next put of a client's session to the local member of the store, if that needs no wait.
-        `on_finished` later gets the put's revision, 0 if the put has had no effect, or None if that is unknown.
+        """Submit a put to the local member of the store, if that needs no wait. `on_finished` later gets the put's
+        revision, 0 if the put has had no effect, or None if that is unknown. Raises the errors of `commit`.
 
-        Unless the put has succeeded, the caller must pass the same put and request to `commit`.
+        A `request` must be the next one of a client's session. Unless the put has succeeded, the caller must then pass
+        the same put and request to `commit`. Without a request, a put whose outcome is unknown must not be repeated.
+        Such a put is therefore left to `commit` if a change of the store's leader could hide its result.
         """
         replica, now = self.replica, self._clock.monotonic()
-        if replica is None or self.started_puts >= LOCAL_WRITES or self._turn.locked():
+        must_wait = self.started_puts >= LOCAL_WRITES or self._turn.locked() or self._lock.is_exclusive
+        if replica is None or must_wait or (self._can_lose_results and not (request and self.confirmed_replica)):
             return False
-        if self._lock.is_exclusive or (self._can_lose_results and self.confirmed_replica is None):
-            return False
-        if (servers := self.server_keys).has_templates:
-            servers.check((put,))
+        self._check_put(put)
         reservation = self.usage.try_reserve(put.key, put.value)
-        if (continued := self.records.continue_session(request, now)) is None:
-            if reservation is not None:
-                self.usage.release(reservation)
-            return False
-        session, key, lease = continued
+        conditions: tuple[commands.Compare, ...] = (self._leadership.guard,)
+        operations: tuple[commands.Operation, ...] = (put,)
+        session, key = None, b""
+        if request:
+            if (continued := self.records.continue_session(request, now)) is None:
+                if reservation is not None:
+                    self.usage.release(reservation)
+                return False
+            session, key, lease = continued
+            digest = hashlib.sha256(digests.transaction(commands.Txn((), (put,)))).digest()
+            conditions += (commands.Compare(key, _CREATE, _EQUAL, 0),)
+            operations += commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
 
         def finish(result: port.TxnResult | None) -> None:
             revision = result.revision if result is not None and result.succeeded else 0
-            session.running -= 1
             self.started_puts -= 1
             if revision:
-                session.key, self._committed_at = key, now
+                self._committed_at = now
+            if session is not None:
+                session.running, session.key = session.running - 1, key if revision else session.key
             if reservation is not None:
                 reservation.revision = revision
                 self.usage.release(reservation)
             self._lock.leave()
             on_finished(None if result is None else revision)
 
-        digest = hashlib.sha256(digests.transaction(commands.Txn((), (put,)))).digest()
-        conditions = self._leadership.guard, commands.Compare(key, _CREATE, _EQUAL, 0)
-        operations = put, commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
         self.started_puts += 1
         self._lock.enter()
         replica.submit(commands.Txn(conditions, operations), finish)
         return True
+
+    def _check_put(self, put: commands.Put) -> None:
+        if (servers := self.server_keys).has_templates:
+            servers.check((put,))
+        if put.lease:
+            self.leases.check_usable(put.lease)
 
     @contextlib.asynccontextmanager
     async def exclusive(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:

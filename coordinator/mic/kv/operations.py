@@ -52,6 +52,10 @@ class ReadAccess(abc.ABC):
                 hint="combine several operations in one transaction",
             )
 
+    def refund(self) -> None:
+        """Take back the charge for a request that another handler will charge again."""
+        self.space.rates.spend(self._token, self.space.pace, -1.0, self._clock.monotonic())
+
     def charge(self, keys_read: int) -> None:
         """Charge a read of many keys to the rate limit as several requests, which delays the caller's next
         requests.

@@ -1,153 +1,146 @@
-"""Executes the most frequent requests of a direct connection without a task: a put or a get of one small key.
+"""Executes the most frequent requests without a task: a put or a get of one small key. The direct connection and the
+etcd port share this shortcut, and only translate their own messages.
 
-A shortcut only ever reports a success. It declines a request that would have to wait or that would fail, and the
-ordinary handler then gets that request. Errors, the audit log and retries therefore exist only there. A put may be
-declined even after it has been submitted to the store, because its idempotency record keeps the handler from executing
-it again.
+The shortcut reports only successes. It declines a request that would have to wait or that would fail, and the ordinary
+handler then gets that request. Errors, the audit log and retries therefore exist only there.
 
-Invariant: every request is checked against the token's current record, the active document and the token's rate limit.
+Invariants:
+
+- The shortcut has no check of its own. Every request passes the functions that the ordinary handler calls for the
+  token, the account's domain, the operation, the leadership, the rate limit and the key.
+- A get reads its token and its key after a majority has confirmed the store's leader.
 """
 
+import functools
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
-
 from coordinator import errors
-from coordinator.apitypes import base, frames, routes
-from coordinator.apitypes import kv as kv_types
+from coordinator.apitypes import base, routes
 from coordinator.domains import accounts
-from coordinator.mic.keyspace import key_access
-from coordinator.mic.request import context, permissions
+from coordinator.mic.kv import operations
+from coordinator.mic.request import authentication, context, permissions
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
-from coordinator.trust import tokens
+from coordinator.support import connection_errors
 
 VALUE_BYTES: Final = 2048  # of a get, whose response then needs no part of the budget for unsent responses
-_DECLINED: Final = (errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
-_decode_put: Final = msgspec.json.Decoder(frames.PutBody).decode
-_decode_get: Final = msgspec.json.Decoder(frames.GetBody).decode
+_GET, _PUT = base.Verb.KV_GET, base.Verb.KV_PUT
 
-
-class _Account(msgspec.Struct, frozen=True):
-    """What follows from one version of a token's record."""
-
-    person: accounts.Person
-    name: str
-    rights: key_access.Rights
-    may_get: bool
-    may_put: bool
+Items = tuple[port.KeyValue, ...]
 
 
 class Shortcut:
     """The puts and gets of one token on the built-in store."""
 
-    def __init__(self, ctx: context.RequestContext, replica: port.Replicated, token: str) -> None:
-        assert ctx.kv is not None, "the leader always has a keyspace"
-        assert ctx.leadership is not None
-        self._ctx, self._space, self._leadership, self._replica = ctx, ctx.kv, ctx.leadership, replica
-        self._token, self._token_id = token, tokens.public_id(token) or ""
-        self._token_key = accounts.token_key(self._token_id)
-        self._clock = ctx.clock
-        self._record: port.KeyValue | None = None
-        self._master = ""
-        self._account: _Account | None = None
+    def __init__(
+        self, ctx: context.RequestContext, listener: connection_errors.Listener, token: str, certified: str = ""
+    ) -> None:
+        """`Authenticator.authenticate` describes `certified`."""
+        assert ctx.kv is not None
+        assert ctx.kv.replica is not None, "the store must have a member in this process"
+        self._ctx, self._space, self._listener = ctx, ctx.kv, listener
+        self.replica = ctx.kv.replica
+        self._token, self._certified = token, certified
+        self._account: tuple[accounts.Person, str] = accounts.NOBODY, ""
+        """The account and the master domain of the last request."""
+        self._callers: dict[base.Verb, context.Caller] = {}
+        """The operations that `permissions.check` has allowed for them. Its result depends on nothing else."""
 
     @property
     def favours_watchers(self) -> bool:
         """While further puts are in progress, a prompt response keeps the writers busy, which matters more."""
         return not self._space.started_puts and bool(self._space.ceilings.watches.by_account)
 
-    def get(self, body: bytes) -> bytes | None:
-        """Return the response to a get, or None to decline."""
-        if not self._replica.is_current:
-            return None
-        try:
-            key = key_access.full_key(_decode_get(body).key.encode())
-            item = self._replica.local(key)
-            if not key.startswith(keys.KV) or (item is not None and len(item.value) > VALUE_BYTES):
-                return None
-            servers = self._space.server_keys
-            if servers.reporters and servers.reporter(key):
-                return None
-            if (account := self._authenticate()) is None or not account.may_get:
-                return None
-            account.rights.check_read(key)
-            self._leadership.check_term()
-        except _DECLINED:
-            return None
-        if not self._admit():
-            return None
-        items = () if item is None else (key_access.to_api_item(item),)
-        return msgspec.json.encode(kv_types.Ranged(revision=self._replica.revision, items=items))
+    def start_get(self, key: bytes, on_finished: Callable[[Items | None], None]) -> None:
+        """Read a key of the store. `on_finished` is called once, perhaps at once, and must not raise. It gets the key's
+        item if there is one, as of `replica.revision`, or None if the shortcut declines.
+        """
+        if self.replica.is_current:
+            self._finish_get(key, on_finished, True)
+        elif self._read_small(key) is None:  # the ordinary handler would wait for a majority once more
+            on_finished(None)
+        else:
+            self.replica.confirm(functools.partial(self._finish_get, key, on_finished))
 
-    def start_put(self, body: bytes, on_finished: Callable[[int | None], None]) -> bool:
-        """Start a put, or return False to decline. `Keyspace.start_put` describes `on_finished`."""
+    def _finish_get(self, key: bytes, on_finished: Callable[[Items | None], None], is_confirmed: bool) -> None:
+        items = access = None
         try:
-            request = _decode_put(body)
-            if request.lease and not self._is_ordinary_lease(request.lease):
-                return False
-            if (account := self._authenticate()) is None or not account.may_put:
-                return False
-            put = commands.Put(key_access.full_key(request.key), request.value, request.lease)
-            account.rights.check_write(put.key)
-        except _DECLINED:
-            return False
-        if not self._admit():
-            return False
-        try:
-            is_started = self._space.start_put(put, f"{account.name}\0{request.request}", on_finished)
+            if is_confirmed and (found := self._read_small(key)) is not None and (access := self._admit(_GET)):
+                access.rights.check_read(key)
+                items = found
         except errors.TiercastError:
-            is_started = False
-        if not is_started:
-            self.refund()
-        return is_started
+            if access is not None:
+                access.refund()
+        except Exception as error:  # noqa: BLE001 the store calls this method, and must not see an exception
+            connection_errors.report(self._listener, error)
+        on_finished(items)
+
+    def _read_small(self, key: bytes) -> Items | None:
+        """Return a user's item if there is one, or None if the response needs the ordinary handler."""
+        servers = self._space.server_keys
+        if not key.startswith(keys.KV) or (servers.reporters and servers.reporter(key)):
+            return None
+        if (item := self.replica.local(key)) is None:
+            return ()
+        return (item,) if len(item.value) <= VALUE_BYTES else None
+
+    def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int | None], None]) -> bool:
+        """Start a put, or return False to decline. `request` is its idempotency key, if it has one. The key and the
+        value must be within the store's limits. `Keyspace.start_put` describes `on_finished`.
+        """
+        access: operations.Access | None = None
+
+        def finish(revision: int | None) -> None:
+            if not revision and access is not None:
+                access.refund()
+            on_finished(revision)
+
+        try:
+            if (put.lease and not self._is_ordinary_lease(put.lease)) or (access := self._admit(_PUT)) is None:
+                return False
+            access.rights.check_write(put.key)
+            if self._space.start_put(put, request and f"{access.holder}\0{request}", finish):
+                return True
+        except errors.TiercastError:
+            pass
+        if access is not None:
+            access.refund()
+        return False
 
     def _is_ordinary_lease(self, lease: int) -> bool:
         """A put that attaches a key to a key lease needs a reservation, which keeps that lease from ending."""
-        item = self._replica.local(keys.kv_lease(lease))
+        item = self.replica.local(keys.kv_lease(lease))
         return item is not None and not records.USER_LEASE.decode(item.value).key_writer
 
-    def refund(self) -> None:
-        """Take back the charge to the rate limit for a put that the ordinary handler will charge again."""
-        self._space.rates.spend(self._token_id, self._space.pace, -1.0, self._clock.monotonic())
-
     def identify(self) -> object:
-        """Return what `Leader.identify` would return, or None to decline."""
-        is_ordered = self._replica.is_current or self._space.confirmed_replica is not None
-        if not is_ordered or (account := self._authenticate()) is None:
+        """Return the account and the master domain, or None to decline."""
+        if not self.replica.is_current and self._space.confirmed_replica is None:
             return None
         try:
-            self._leadership.check_term()
+            return self._account if self._authenticate() else None
         except errors.TiercastError:
             return None
-        return account.person, self._master
 
-    def _admit(self) -> bool:
-        """Charge the token's rate limit, or return False to decline."""
-        if not self._ctx.is_writable or not self._leadership.left_s:
-            return False
-        return self._space.rates.try_acquire(self._token_id, self._space.pace, self._clock.monotonic())
-
-    def _authenticate(self) -> _Account | None:
-        record, master = self._replica.local(self._token_key), self._ctx.master_domain
-        if record is not self._record or master != self._master:
-            self._record, self._master, self._account = record, master, self._read_account(master)
-        if (account := self._account) is None:
-            return None
-        person = account.person
-        if person.expires and self._clock.wall() >= person.expires:
-            return None
-        return account if person.domain == master or person.domain in self._ctx.state.document.domains else None
-
-    def _read_account(self, master: str) -> _Account | None:
-        person = accounts.authenticate_locally(self._replica, self._token, self._clock.wall())
+    def _authenticate(self) -> bool:
+        """Update `_account`, or return False if this member knows no such valid token. Raises `TiercastError`."""
+        ctx = self._ctx
+        person = accounts.authenticate_locally(self.replica, self._token, ctx.clock.wall(), self._certified)
         if person is None:
+            return False
+        master = authentication.check_account(ctx, person)
+        if person is not self._account[0] or master != self._account[1]:
+            self._account, self._callers = (person, master), {}
+        return True
+
+    def _admit(self, verb: base.Verb) -> operations.Access | None:
+        """Make the checks of `Mic.run_authorized`, and charge the rate limit. Raises `TiercastError` or returns None to
+        decline.
+        """
+        if not self._authenticate():
             return None
-        return _Account(
-            person,
-            person.qualified_name(master),
-            key_access.Rights(person, master),
-            may_get=permissions.allows(person, routes.BY_VERB[base.Verb.KV_GET], master),
-            may_put=permissions.allows(person, routes.BY_VERB[base.Verb.KV_PUT], master),
-        )
+        if (caller := self._callers.get(verb)) is None:
+            person, master = self._account
+            permissions.check(person, routes.BY_VERB[verb], master)
+            caller = self._callers[verb] = context.Caller(person.qualified_name(master), "", verb, "", person)
+        return operations.Access(self._ctx, caller)

@@ -67,15 +67,7 @@ class Authenticator:
             person = await accounts.of_certificate(ctx.store, certified, wall)
         elif person is None:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
-        if ctx.leadership is not None:
-            ctx.leadership.check_term()
-        master = ctx.master_domain
-        if person.domain != master and person.domain not in ctx.state.document.domains:
-            raise errors.UnauthenticatedError(
-                f"your account's domain {person.domain} is no longer in the document",
-                hint=f"ask an administrator of {master}",
-            )
-        return msgspec.structs.replace(caller, name=person.qualified_name(master), person=person)
+        return msgspec.structs.replace(caller, name=person.qualified_name(check_account(ctx, person)), person=person)
 
     async def audit_refusal(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
         """Record a rejected request in the audit log, unless too many similar entries were just written. This
@@ -108,6 +100,21 @@ class Authenticator:
         if len(self._rate_limits) > KINDS_KEPT:
             self._rate_limits.popitem(last=False)
         return f"; {skipped} similar requests before this one were not recorded" if skipped else ""
+
+
+def check_account(ctx: context.RequestContext, person: accounts.Person) -> str:
+    """Check an account whose token has just been read against the active document, and return the master domain.
+    Raises `DeposedError` if that document may be outdated, and `UnauthenticatedError` if it lacks the account's domain.
+    """
+    if ctx.leadership is not None:
+        ctx.leadership.check_term()
+    master = ctx.master_domain
+    if person.domain != master and person.domain not in ctx.state.document.domains:
+        raise errors.UnauthenticatedError(
+            f"your account's domain {person.domain} is no longer in the document",
+            hint=f"ask an administrator of {master}",
+        )
+    return master
 
 
 def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str, str]:

@@ -1,0 +1,55 @@
+"""Translates the puts and gets of a direct connection for `single_keys`, which executes them without a task."""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import frames, kv
+from coordinator.mic.keyspace import key_access
+from coordinator.mic.kv import single_keys
+from coordinator.store import commands
+
+_INVALID: Final = (errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
+_decode_put: Final = msgspec.json.Decoder(frames.PutBody).decode
+_decode_get: Final = msgspec.json.Decoder(frames.GetBody).decode
+
+
+class Shortcut:
+    """The `backend.Shortcut` of the active coordinator."""
+
+    def __init__(self, keys: single_keys.Shortcut) -> None:
+        self._keys = keys
+
+    @property
+    def favours_watchers(self) -> bool:
+        return self._keys.favours_watchers
+
+    def identify(self) -> object:
+        return self._keys.identify()
+
+    def start_get(self, body: bytes, on_finished: Callable[[kv.Ranged | None], None]) -> bool:
+        try:
+            key = key_access.full_key(_decode_get(body).key.encode())
+        except _INVALID:
+            return False
+
+        def finish(items: single_keys.Items | None) -> None:
+            if items is None:
+                on_finished(None)
+            else:
+                revision = self._keys.replica.revision
+                on_finished(kv.Ranged(revision=revision, items=tuple(map(key_access.to_api_item, items))))
+
+        self._keys.start_get(key, finish)
+        return True
+
+    def start_put(self, body: bytes, on_finished: Callable[[int | None], None]) -> bool:
+        try:
+            request = _decode_put(body)
+            put = commands.Put(key_access.full_key(request.key), request.value, request.lease)
+        except _INVALID:
+            return False
+        # The session repeats a put whose outcome is unknown, which is safe only with an idempotency key.
+        return bool(request.request) and self._keys.start_put(put, request.request, on_finished)

@@ -1,0 +1,249 @@
+"""The puts and gets that skip the etcd port's ordinary handler have its rights, limits and results."""
+
+import asyncio  # noqa: TID251 the server is an asyncio protocol
+import struct
+
+import anyio
+import pytest
+from aetcd.rpc import rpc_pb2
+
+from coordinator import limits
+from coordinator.api.etcd import client_certificates, http2, listener
+from coordinator.apitypes import base, kv, people
+from coordinator.mic.state import keys
+from coordinator.store import commands
+from coordinator.support import rate_limit
+from coordinator.trust import certificates
+from tests.contracts import backends
+from tests.support import builders, http2_client, people_world
+
+pytestmark = pytest.mark.anyio
+V = base.Verb
+OK, DEADLINE, DENIED, EXHAUSTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = "0", "4", "7", "8", "13", "14", "16"
+
+
+def put(key=b"app/x", value=b"v", **more):
+    return rpc_pb2.PutRequest(key=key, value=value, **more)
+
+
+def get(key=b"app/x", **more):
+    return rpc_pb2.RangeRequest(key=key, **more)
+
+
+class Client(http2_client.Client):
+    """A connection on which a call has been authorized, so that it may take the shortcut."""
+
+    def __init__(self, port, token, **more):
+        super().__init__(port, **more)
+        self.token = token
+        self.server.is_trusted = True
+
+    def start(self, request, *, is_split=False, **headers):
+        """Send a request. One that arrives in two parts takes the ordinary handler."""
+        number, self._next, data = self._next, self._next + 2, request.SerializeToString()
+        path = f"/etcdserverpb.KV/{type(request).__name__.removesuffix('Request')}"
+        block = self.encoder.encode(http2_client.request_headers(path, token=self.token, **headers))
+        parts = (
+            http2.encode_frame(http2.HEADERS, http2.END_HEADERS, number, block),
+            http2.encode_frame(http2.DATA, http2.END_STREAM, number, struct.pack(">BI", 0, len(data)) + data),
+        )
+        for part in parts if is_split else (b"".join(parts),):
+            self.send(part)
+        return number
+
+    async def result(self, number):
+        await self.until(lambda: self.status(number))
+        return self.status(number), self.headers[number].get("grpc-message"), bytes(self.data.get(number, b"")[5:])
+
+    async def call(self, request, **more):
+        return await self.result(self.start(request, **more))
+
+    async def statuses(self, *requests):
+        return [(await self.call(request))[0] for request in requests]
+
+
+class System:
+    """A coordinator on the built-in store. `handled` lists the operations that have reached an ordinary handler."""
+
+    def __init__(self, world, mic):
+        self.world, self.mic, self.space, self.handled = world, mic, mic.ctx.kv, []
+        self.port = listener.Listener(mic, certificates=False)
+
+    def client(self, token=None, **more):
+        self.handled.clear()
+        return Client(self.port, self.world.token.text if token is None else token, **more)
+
+    async def new_token(self, role="operator", domain="", **more):
+        await self.world.add(self.mic, "eve", role, domain=domain)
+        return await self.world.new_token(self.mic, "eve", domain, **more)
+
+    def stored(self, key=b"app/x"):
+        return self.world.store.local(keys.KV + key)
+
+    def hold_puts(self, monkeypatch):
+        """Return a list of functions, each of which submits a put that has taken the shortcut."""
+        held, submit = [], self.world.store.submit
+        monkeypatch.setattr(self.world.store, "submit", lambda *given: held.append(lambda: submit(*given)))
+        return held
+
+
+@pytest.fixture
+async def system(tmp_path, monkeypatch):
+    world = people_world.World()
+    async with backends.raft_store(tmp_path) as world.store, world.running() as (mic, _tree):
+        assert (await world.apply(mic, builders.document()))[0] == ""
+        mic.ctx.kv._turn = anyio.Lock()  # so that no controller's write makes the shortcut decline
+        await mic.ctx.kv.usage.wait_until_counted()
+        running, run = System(world, mic), mic.run_authorized
+
+        def record(call, verb, *more, **named):
+            running.handled.append(verb)
+            return run(call, verb, *more, **named)
+
+        monkeypatch.setattr(mic, "run_authorized", record)
+        yield running
+        await running.port.close()
+        assert (running.port.http2.calls, running.space.started_puts) == ({}, 0)
+
+
+async def test_the_shortcut_gives_the_responses_of_the_ordinary_handler(system):
+    lease = (await system.world.ask(system.mic, V.KV_GRANT, kv.Grant(ttl_s=60)))[1]["lease"]
+    async with system.mic.ctx.leadership._turn:  # each response has the store's revision
+        for key, value, attached in ((b"app/x", b"", 0), (b"/kv/x", b"\xff\0", lease), (b"\0", b"v", 0)):
+            client = system.client()
+            quick = rpc_pb2.PutResponse.FromString((await client.call(put(key, value, lease=attached)))[2])
+            found = [await client.call(get(name), grpc_timeout="1H") for name in (key, b"app/")]
+            assert system.handled == []
+            assert found == [await client.call(get(name), is_split=True) for name in (key, b"app/")]
+            (item,) = rpc_pb2.RangeResponse.FromString(found[0][2]).kvs
+            assert (item.value, item.lease, item.mod_revision) == (value, attached, quick.header.revision)
+            quick.header.revision += 1
+            assert await client.call(put(key), is_split=True) == (OK, None, quick.SerializeToString())
+            assert system.handled == [V.KV_GET, V.KV_GET, V.KV_PUT]
+
+
+async def test_requests_with_options_or_errors_take_the_ordinary_handler(system):
+    client = system.client()
+    requests = (
+        *(put(prev_kv=True), put(value=b"", ignore_value=True), put(ignore_lease=True), put(b""), put(b"k" * 1024)),
+        *(put(lease=12345), put(lease=-1), put(b"big", bytes(5000)), get(b"big"), get(b""), get(b"k" * 1024)),
+        *(get(keys_only=True), get(count_only=True), get(range_end=b"b"), get(revision=2**60), get(sort_order=9)),
+    )
+    for request in requests:
+        system.handled.clear()
+        result = await client.call(request)
+        assert system.handled, request
+        assert result[:2] == (await client.call(request, is_split=True))[:2]
+
+
+@pytest.mark.parametrize(
+    ("role", "domain", "scopes"),
+    [
+        ("viewer", "", ()),
+        ("administrator", people_world.BRANCH, ()),
+        ("operator", "", ("kv:/kv/app/:rw",)),
+        ("operator", "", ("kv:/kv/app/:r",)),
+        ("operator", "", ("cfg",)),
+    ],
+)
+async def test_the_shortcut_needs_the_rights_of_the_ordinary_handler(system, role, domain, scopes):
+    client, statuses = system.client(await system.new_token(role, domain, scopes=scopes)), set()
+    for key in (b"app/x", b"other/x", f"@{people_world.BRANCH}/x".encode()):
+        for request in (get(key), put(key)):
+            statuses.add(status := (await client.call(request))[0])
+            assert status == (await client.call(request, is_split=True))[0], request
+    assert DENIED in statuses
+
+
+@pytest.mark.parametrize("end", ["revoked", "expired", "forged"])
+async def test_the_next_request_after_the_end_of_a_token_is_rejected(system, end):
+    client = system.client(token := await system.new_token(ttl_s=3600))
+    assert (await client.statuses(put(), get()), system.handled) == ([OK, OK], [])
+    if end == "revoked":
+        await system.world.ask(system.mic, V.TOKEN_REVOKE, people.RevokeToken(token.split("_")[1]))
+    elif end == "expired":
+        system.world.clock.ahead += 7200
+    else:
+        client.token = token[:-2] + ("a" if token[-2] != "a" else "b") + token[-1]
+    assert await client.statuses(put(value=b"late"), get()) == [UNAUTHENTICATED] * 2
+    assert system.stored().value == b"v"
+
+
+async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(system):
+    await system.world.add(system.mic, "app", "operator")
+    signing_request = certificates.signing_request(certificates.new_key(), "program").decode()
+    wanted = people.CreateToken(name="app", scopes=("kv:/kv/app/:rw",), request_pem=signing_request)
+    issued = (await system.world.ask(system.mic, V.TOKEN_CREATE, wanted))[1]
+    system.port = listener.Listener(system.mic)
+    alone, with_token, without_certificate = system.client(""), system.client(), system.client()
+    for client in (alone, with_token):
+        client.server.auth_context = {client_certificates.AUTH_PROPERTY: [issued["certificate_pem"].encode()]}
+    assert (await alone.statuses(put(), get()), system.handled) == ([OK, OK], [])
+    assert await alone.statuses(put(b"other"), get(b"other")) == [DENIED] * 2
+    assert await with_token.statuses(put(b"other")) == [OK]
+    assert OK not in await without_certificate.statuses(put(), get())
+    await system.world.ask(system.mic, V.TOKEN_REVOKE, people.RevokeToken(issued["id"]))
+    assert await alone.statuses(put(), get()) + await with_token.statuses(put(), get()) == [DENIED] * 4
+
+
+async def test_a_coordinator_whose_term_has_ended_neither_writes_nor_reads(system, monkeypatch):
+    monkeypatch.setattr(system.mic.ctx, "step_down", lambda _reason: None)  # it has not noticed yet
+    client, held = system.client(), system.hold_puts(monkeypatch)
+    admitted = client.start(put())
+    await system.world.store.commit(commands.Txn(success=(commands.put(keys.TERM, b"another"),)))
+    held.pop()()
+    assert [(await client.result(admitted))[0], *await client.statuses(put(), get())] == [UNAVAILABLE] * 3
+    assert system.stored() is None
+
+
+async def test_each_request_counts_once_against_the_rate_limit(system):
+    client = system.client(await system.new_token(scopes=("kv:/kv/app/:rw",)))
+    system.space.rates, system.space.pace = rate_limit.Buckets(), rate_limit.RateLimit(4, 1000.0)
+    requests = put(), get(), put(b"other"), get(b"other"), put(), get()
+    assert await client.statuses(*requests) == [OK, OK, DENIED, DENIED, EXHAUSTED, EXHAUSTED]
+
+
+async def test_a_burst_of_puts_stays_within_the_quota(system, monkeypatch):
+    client = system.client()
+    monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 3500)
+    numbers = [client.start(put(b"app/%d" % number, bytes(1000))) for number in range(6)]
+    assert [(await client.result(number))[0] for number in numbers] == [OK] * 3 + [EXHAUSTED] * 3
+
+
+async def test_a_put_whose_outcome_is_unknown_is_not_repeated(system, monkeypatch):
+    submit = system.world.store.submit
+    monkeypatch.setattr(system.world.store, "submit", lambda txn, finish: submit(txn, lambda _result: finish(None)))
+    status, message, _data = await system.client().call(put())
+    assert (status, message, system.stored().version) == (UNAVAILABLE, "etcdserver: request timed out", 1)
+
+
+async def test_a_response_waits_for_the_window_of_the_client(system):
+    client = system.client(window_bytes=0)
+    number = client.start(put())
+    await client.until(lambda: number in client.headers)
+    client.grant(number, 100)
+    assert ((await client.result(number))[0], system.handled, system.stored().version) == (OK, [], 1)
+
+
+async def test_a_put_keeps_its_deadline_and_counts_as_a_call_until_it_ends(system, monkeypatch):
+    client, held = system.client(), system.hold_puts(monkeypatch)
+    assert (await client.call(put(), grpc_timeout="soon"))[0] == INTERNAL
+    assert (await client.call(put(), grpc_timeout="1m"))[0] == DEADLINE
+    cancelled = client.start(put())
+    client.send(http2.encode_frame(http2.RST_STREAM, 0, cancelled, struct.pack(">I", http2.Code.CANCEL)))
+    monkeypatch.setattr(limits, "KV_ETCD_STREAMS", 2)
+    assert await client.statuses(get()) == [EXHAUSTED]
+    for submit in held:
+        submit()
+    await client.until(lambda: not system.port.http2.calls)
+    assert (client.status(cancelled), system.stored().version) == (None, 2)
+
+
+async def test_a_closing_port_lets_a_put_finish(system, monkeypatch):
+    client, held = system.client(), system.hold_puts(monkeypatch)
+    number = client.start(put())
+    closing = asyncio.ensure_future(system.port.http2.close(3600))
+    await http2_client.settle()
+    held.pop()()
+    await closing
+    assert client.status(number) == OK
