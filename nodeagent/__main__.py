@@ -13,7 +13,7 @@ if __name__ == "__main__":
     if len(arguments) == 3 and arguments[0] == fork_protocol.COMMAND:
         arguments = fork_server.serve(arguments[1])
     elif len(arguments) == 4 and arguments[0] in {shared_start.COMMAND, shared_start.DEV_COMMAND}:
-        worker = fork_server.fork_from_agent(arguments[1], immortalize=arguments[0] == shared_start.COMMAND)
+        worker = fork_server.fork_from_agent(arguments[1], for_development=arguments[0] == shared_start.DEV_COMMAND)
         arguments = worker or shared_start.run_agent(int(arguments[2]))
     if len(arguments) != 2 or arguments[0] != "node":
         sys.stderr.write("usage: python -m nodeagent node SPEC (started by the server agent)\n")

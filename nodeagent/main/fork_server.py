@@ -22,12 +22,13 @@ from nodeagent.main import immortal, preload
 from nodeagent.supervision import fork_client, fork_protocol, process_title
 
 
-def fork_from_agent(directory: str, *, immortalize: bool = True) -> list[str] | None:
+def fork_from_agent(directory: str, *, for_development: bool = False) -> list[str] | None:
     """Load the common code, and fork this process, which has not yet become the server agent. The child runs the fork
     server.
 
     The function returns None in the parent. Otherwise, it returns like `serve`.
     """
+    immortalize = not for_development
     code = preload.import_shared_code(*preload.AGENT_MODULES, immortalize=immortalize)
     try:
         control, remote = fork_client.socket_pair()
@@ -42,6 +43,8 @@ def fork_from_agent(directory: str, *, immortalize: bool = True) -> list[str] | 
     with remote:
         os.dup2(remote.fileno(), 0)
     _detach()
+    if for_development:
+        code = preload.import_shared_code(*preload.DEVELOPMENT_MODULES, immortalize=False)
     return serve(directory, code)
 
 

@@ -38,6 +38,8 @@ AGENT_MODULES = (
 """The modules that are worth loading only if the server agent shares them. The agent and a site relay both
 need nearly all of this code.
 """
+DEVELOPMENT_MODULES = ("coordinator.runtime.roles.mic", "coordinator.runtime.roles.ws")
+"""The modules that the fork server of `tiercast dev` loads once for both worker processes, while the agent starts."""
 DECODED_TYPES = (
     effects.Command,
     effects.ProcessId,
@@ -88,6 +90,7 @@ def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSn
     once, so that the worker processes need not load the code themselves. The `optional` modules are
     loaded too, if they can be. Return a snapshot of the loaded files.
     """
+    gc.disable()  # nearly everything that an import creates stays alive
     for name in MODULES:
         importlib.import_module(name)
     for name in optional:
@@ -104,6 +107,7 @@ def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSn
     blank_key.public_key().verify(blank_key.sign(b""), b"")  # OpenSSL builds its tables on first use
     files = filter(None, (vars(module).get("__file__") for module in list(sys.modules.values())))
     code = LoadedCodeSnapshot([sys.executable, *files], sys.path, _start_time())
+    gc.enable()
     gc.collect()
     if immortalize:  # takes up to half a second
         immortal.mark_all()
