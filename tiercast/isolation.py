@@ -6,7 +6,6 @@ module does nothing. The distribution `tiercast-client` needs no redirection, an
 """
 
 import builtins
-import importlib.abc
 import importlib.machinery
 import importlib.util
 import pathlib
@@ -36,7 +35,7 @@ class _Loader(importlib.machinery.SourceFileLoader):
         super().exec_module(module)
 
 
-class _Finder(importlib.abc.MetaPathFinder):
+class _Finder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:

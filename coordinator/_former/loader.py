@@ -7,7 +7,6 @@ module object, so classes and state are shared, unless `names.txt` has a section
 
 import functools
 import importlib
-import importlib.abc
 import importlib.machinery
 import os
 import sys
@@ -65,7 +64,7 @@ def former_keywords(module: str) -> dict[str, dict[str, str]]:
     return by_callable
 
 
-class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+class Finder:
     """An import finder that resolves the former names of moved modules. It comes last in `sys.meta_path`, so it is
     consulted only for module names that have no file.
     """
@@ -81,7 +80,10 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         is_package = fullname not in moved_modules()
         if is_package and fullname not in former_packages():
             return None
-        return importlib.machinery.ModuleSpec(fullname, self, is_package=is_package)
+        return importlib.machinery.ModuleSpec(fullname, self, is_package=is_package)  # type: ignore[arg-type]  # importlib.abc is slow to import
+
+    def create_module(self, _spec: importlib.machinery.ModuleSpec) -> None:
+        """Let Python create the module."""
 
     def exec_module(self, module: types.ModuleType) -> None:
         current_name = moved_modules().get(module.__name__)
@@ -194,7 +196,7 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
             _accept_keywords_in_place(vars(module)[class_name] if class_name else module, name, keywords[path])
 
 
-class _AttributeFinder(importlib.abc.MetaPathFinder):
+class _AttributeFinder:
     """An import finder that selects `_AttributeLoader` for modules with former names or keywords. It comes first in
     `sys.meta_path`.
     """
