@@ -48,6 +48,15 @@ START_S = 120.0
 _READ_BYTES = 1024 * 1024
 _SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
 _COMMAND = "import sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n"
+_LAUNCHER_STUB = '''"""Runs the launcher of the version whose Python runs this file."""
+import sys
+
+sys.path.append({folder!r})
+import launcher
+
+del sys.path[-1], sys.modules["launcher"]
+launcher.main()
+'''
 _LOCAL_CLIENT = "release/lib/any/coordinator/client/portable"
 _SHEBANG_BYTES = 120  # Linux before 5.1 reads 127 bytes of the line
 _ROLE_TYPES = """
@@ -334,6 +343,8 @@ def _compile_bytecode(scratch: pathlib.Path, folder: pathlib.Path, release: dict
         library = pathlib.Path("release", part)
         if (scratch / library).is_dir():
             _run(python, "-I", "-m", "compileall", "-qq", "-d", folder / library, scratch / library)
+    if release.get("python"):
+        _run(python, "-I", "-m", "compileall", "-qq", "-d", folder / "release", scratch / "release" / "launcher.py")
 
 
 def _run(*command: object, data: bytes = b"") -> int:
@@ -343,8 +354,11 @@ def _run(*command: object, data: bytes = b"") -> int:
 def install_launcher(folder: pathlib.Path) -> None:
     """Make the launcher of the version in `folder` the `tiercast` command, and provide its local client."""
     path = folder.parent.parent / "bin" / "tiercast"
-    python = _interpreter(folder, json.loads((folder / "release" / INDEX).read_bytes()))
+    release = json.loads((folder / "release" / INDEX).read_bytes())
+    python = _interpreter(folder, release)
     source, first = (folder / "release" / "launcher.py").read_bytes(), os.fsencode(f"#!{python} -IS\n")
+    if release.get("python"):  # the launcher needs that folder anyway, and an import spares compiling it at each start
+        source = _LAUNCHER_STUB.format(folder=str(folder / "release")).encode()
     data = first + source
     if len(first) > _SHEBANG_BYTES or len(first.split()) > 2:
         # The kernel cannot run such a line, so the shell starts Python. Its lines become part of the docstring.

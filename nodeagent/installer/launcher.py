@@ -118,6 +118,25 @@ def _versioned_command_line(prefix: pathlib.Path, version: str, arguments: list[
     return [str(folder / "python"), isolation, str(folder / "tiercast"), *arguments]
 
 
+def _run_command(command: list[str]) -> None:
+    """Run a version's command in place of the launcher.
+
+    Starting Python is a large part of a command's time, so the command runs in this process if the launcher is already
+    on that version's own interpreter. The path of that interpreter keeps the version from being removed while it runs.
+    """
+    python, isolation, script, *arguments = command
+    folder = pathlib.Path(python).parent.parent
+    if isolation != "-I" or pathlib.Path(sys.executable).parent.resolve() != folder / "python" / "bin":
+        os.execv(python, command)  # noqa: S606 an installed version
+    import site  # noqa: PLC0415 the launcher itself runs without it
+
+    sys.executable, sys.argv = python, [script, *arguments]
+    sys.prefix = sys.exec_prefix = str(folder)
+    site.main()
+    exec(pathlib.Path(script).read_bytes(), {"__name__": "__main__"})  # noqa: S102 an installed version
+    sys.exit()
+
+
 class _AgentProcess:
     """One run of the server agent. During probation, the agent's log passes through the launcher, because its last line
     usually says why the agent has failed.
@@ -228,13 +247,12 @@ def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
 
 
 def main() -> None:
-    launcher, arguments = pathlib.Path(__file__).resolve(), sys.argv[1:]
+    launcher, arguments = pathlib.Path(sys.argv[0]).resolve(), sys.argv[1:]
     prefix = launcher.parent.parent
     if not (version := read(prefix)["current"]):
         sys.exit(f"error: no version of Tiercast is installed in {prefix}; install a release again")
     if arguments[:2] != ["server", "run"] or "--help" in arguments or lock(prefix) is None:
-        command = _versioned_command_line(prefix, version, arguments)
-        os.execv(command[0], command)  # noqa: S606 an installed version
+        _run_command(_versioned_command_line(prefix, version, arguments))
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_FORWARDED, signal.SIGCHLD))
     is_first_process = os.getpid() == 1 and "--stop-nodes" not in arguments
     code = supervise(prefix, [*arguments, "--stop-nodes"] if is_first_process else arguments)

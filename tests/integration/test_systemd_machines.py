@@ -10,6 +10,7 @@ import pytest
 import trustme
 
 from coordinator import program
+from nodeagent.installer import install
 from tests.released import releases
 from tests.support import installation, release_builds, systemd_machines
 from tests.support.systemd_machines import wait
@@ -136,7 +137,10 @@ def settled(machine, version):
     first line.
     """
     state, launcher = machine.path("/opt/tiercast/state.json"), machine.path("/opt/tiercast/bin/tiercast")
-    source = machine.path(f"/opt/tiercast/versions/{version}/release/launcher.py").read_text()
+    folder = f"/opt/tiercast/versions/{version}/release"
+    source = machine.path(f"{folder}/launcher.py").read_text()
+    if machine.path(f"{folder}/python").exists():
+        source = install._LAUNCHER_STUB.format(folder=folder)
     wait(f"{version} has replaced the launcher", lambda: launcher.read_text().endswith(source))
     assert json.loads(state.read_text()).keys() == {"current", "previous"}
     assert version in machine.run("tiercast --version")
