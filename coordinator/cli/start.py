@@ -13,6 +13,8 @@ from typing import NoReturn
 
 INTERRUPTED = 130
 COLLECT_AFTER = 100_000  # the imports create about as many objects, and none of them is garbage
+FREQUENT = frozenset({"kv", "status"})
+"""The commands that scripts run most often. They start no server and load no code of the user."""
 
 
 def main() -> NoReturn:
@@ -25,6 +27,12 @@ def main() -> NoReturn:
         sys.path += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     gc.set_threshold(COLLECT_AFTER)
     atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown
+    codes: list[object] = []
+    if FREQUENT.intersection(sys.argv[1:2]):
+        from coordinator.cli import deferred  # noqa: PLC0415 after the signal handler
+
+        deferred.install()
+        atexit.register(_skip_teardown, codes)
     from coordinator.cli import main as command  # noqa: PLC0415 half of what there is to wait for
 
     if handles_sigint:
@@ -33,6 +41,22 @@ def main() -> NoReturn:
         command.main()
     except KeyboardInterrupt:
         _exit_interrupted()
+    except SystemExit as ending:
+        codes.append(ending.code)
+        raise
+
+
+def _skip_teardown(codes: list[object]) -> None:
+    """Exit without freeing every module. Python calls this function after it has joined the threads and called the exit
+    handlers of the command. If the output cannot be written, Python reports that as usual.
+    """
+    if codes and isinstance(codes[0], int):
+        try:
+            sys.stdout.flush()
+            sys.stderr.flush()
+        except (OSError, ValueError):
+            return
+        os._exit(codes[0])
 
 
 def _exit_interrupted(*_value: object) -> NoReturn:

@@ -33,7 +33,7 @@ class Problem(msgspec.Struct, frozen=True):
     code: str = "internal"
     detail: str = ""
     hint: str = ""
-    errors: tuple[base.Fault, ...] = ()
+    errors: "tuple[base.Fault, ...]" = ()
     request_id: str = ""
 
 

@@ -2,11 +2,9 @@
 calling the operating system directly.
 """
 
+import os
 import random
-import secrets
 import time
-
-_RANDOM = random.SystemRandom()
 
 
 class SystemClock:
@@ -22,7 +20,7 @@ class SystemRandom:
     """Implements `effects.Random` with the operating system's random source, which is suitable for secrets."""
 
     def uniform(self, low: float, high: float) -> float:
-        return _RANDOM.uniform(low, high)
+        return random.SystemRandom().uniform(low, high)
 
     def token(self, size_bytes: int) -> str:
-        return secrets.token_hex(size_bytes)
+        return os.urandom(size_bytes).hex()

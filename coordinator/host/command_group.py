@@ -4,6 +4,8 @@ The summary is the start of the command's docstring and is never cut inside a wo
 click.
 """
 
+import collections
+import importlib
 import re
 from typing import Any
 
@@ -13,6 +15,17 @@ _SENTENCE = re.compile(r"\.(?:\s|$)")
 _CLAUSE = re.compile(r"[;:?](?:\s|$)|\s\(")
 SENTENCE_CHARACTERS = 80  # of a longer sentence, only the first clause is shown
 CLAUSE_CHARACTERS = 20  # a shorter clause is not enough
+
+
+class LazyCommands(collections.UserDict[str, Any]):
+    """The commands of a group by name. A command that is given as `module:attribute` is imported when it is used."""
+
+    def __getitem__(self, name: str) -> Any:  # noqa: ANN401 a command
+        command = self.data[name]
+        if not isinstance(command, str):
+            return command
+        module, _, attribute = command.partition(":")
+        return getattr(importlib.import_module(module), attribute)
 
 
 class Group(click.Group):

@@ -56,7 +56,7 @@ def metric_families(
     backlogs: Sequence[tuple[Mapping[str, str], Backlog]],
     prefix: str = "",
     kind: str = "backlog",
-) -> Iterator[measurements.Family]:
+) -> "Iterator[measurements.Family]":
     """Yield the metrics of backlogs. Each backlog is given with the labels that identify it."""
     for unit, field in (("entries", "entries"), ("bytes", "size_bytes"), ("age_seconds", "age_s")):
         if backlogs:

@@ -13,6 +13,7 @@ import msgspec
 _URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(.*)", re.DOTALL)
 _USER = re.compile(r"//.*@", re.DOTALL)
 _BRACKETED = re.compile(r"\[([^][]*)\](?::(.*))?", re.DOTALL)
+_OCTETS = frozenset(map(str, range(256)))
 _LABEL = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 _NAME_CHARACTERS = 253
 _IPV4_PARTS = 4
@@ -54,6 +55,9 @@ def redact_url(url: str, length: int = 80) -> str:
 
 def is_address(text: str) -> bool:
     """Return whether the text is an IP address. An IPv6 address must not have brackets."""
+    parts = text.split(".")
+    if len(parts) == _IPV4_PARTS and _OCTETS.issuperset(parts):  # spares a command the import of `ipaddress`
+        return True
     try:
         ipaddress.ip_address(text)
     except ValueError:

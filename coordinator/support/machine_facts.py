@@ -110,7 +110,7 @@ class Reading(Facts, frozen=True):
     """The uncertainty of `clock_offset_s`, which is half of the round trip."""
 
 
-def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[measurements.Family]:
+def metric_families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> "Iterator[measurements.Family]":
     """Yield the metrics of machines. Each machine is given with the labels that identify it."""
     yield metric_catalogue.labelled(
         "machine_info", [({**labels, "os": one.os, "kernel": one.kernel}, 1) for labels, one in machines]

@@ -6,6 +6,7 @@ import contextlib
 import os
 import pathlib
 import pty
+import re
 import signal
 import socket
 import subprocess
@@ -23,6 +24,7 @@ from aiohttp import web
 from coordinator import errors, names
 from coordinator.api.http import connections, server
 from coordinator.apitypes import base
+from coordinator.cli import deferred
 from coordinator.client import api_client, https
 from coordinator.host import clock, contexts, metrics
 from coordinator.trust import authority, certificates, tls
@@ -34,6 +36,13 @@ TIERCAST = [sys.executable, "-c", "from coordinator.cli.main import main; main()
 ROLLOUT = base.Verb.ROLLOUT
 RUNNING = fake_mic.rollout("running", ready=4, blocking=(fake_mic.LATE,), index=3)
 WITHIN_S = 60.0
+NOT_NEEDED = (
+    "aiohttp", "anyio", "asyncio", "cryptography", "ctypes", "difflib", "hashlib", "importlib.abc",
+    "importlib.metadata", "logging", "pydantic", "random", "tempfile", "traceback", "typing_extensions", "yaml",
+    "coordinator.cli.commands.keys.kv_copy", "coordinator.cli.commands.keys.kv_render",
+)  # fmt: skip
+OWN_MODULES = 80
+"""Each further module costs a command about half a percent of its time."""
 
 
 class System:
@@ -119,6 +128,44 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
         finally:
             if process.poll() is None:
                 process.kill()
+
+
+@pytest.mark.parametrize(
+    ("words", "needed"),
+    [
+        ("kv get key", set()),
+        ("kv put key value", set()),
+        ("status", {"coordinator.apitypes.base"}),
+    ],
+)
+async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, needed):
+    entry = "import sys; print('START', file=sys.stderr); from coordinator.cli.start import main; main()"
+    async with system(tmp_path) as running:
+        done = await anyio.run_process([sys.executable, "-vc", entry, *words.split()], env=running.environment)
+    imported = set(re.findall(r"^import '(.+)' #", done.stderr.decode().partition("\nSTART\n")[2], re.MULTILINE))
+    own = {name for name in imported if name.startswith("coordinator.")}
+    assert own.intersection(deferred.MODULES) == needed
+    assert imported.isdisjoint(NOT_NEEDED), imported.intersection(NOT_NEEDED)
+    assert 0 < len(own) <= OWN_MODULES, sorted(own)
+
+
+def test_a_deferred_module_is_imported_on_first_use():
+    program = """
+import sys
+from coordinator.cli import deferred
+deferred.install()
+import difflib
+from coordinator.support import redaction
+assert "heapq" not in sys.modules
+assert difflib.get_close_matches("staus", ["status"]) == ["status"]
+redaction.CHAIN = 3
+assert sys.modules["coordinator.support.redaction"].CHAIN == 3
+for name in deferred.MODULES:
+    assert not hasattr(sys.modules[name], "__path__"), name
+    assert sys.modules[name].__spec__.name == name
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> None:

@@ -1,5 +1,7 @@
 """Formats the health, progress and presence of sites, servers and roles."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from coordinator.apitypes import base, programs, views
@@ -13,7 +15,7 @@ NOT_INSTALLED = "not installed"
 
 def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
     """Return the condition in a view. That of a site or a server is derived if the coordinator is older than 0.5.0."""
-    if view.presence or isinstance(view, programs.RoleDescribed):
+    if view.presence or not isinstance(view, base.SiteView | base.ServerView):
         return conditions.Condition(view.health, view.progress, view.presence)
     if isinstance(view, base.ServerView):
         is_online = view.linked

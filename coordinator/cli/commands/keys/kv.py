@@ -16,13 +16,10 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import (
-    kv_copy,
     kv_listing,
-    kv_lock,
     kv_outbox,
     kv_programs,
     kv_published,
-    kv_render,
     kv_requests,
 )
 from coordinator.cli.output import printing
@@ -32,25 +29,22 @@ from coordinator.support import decoding, key_names, redaction, wording
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
+_OTHER_COMMANDS = {
+    "lock": f"{__package__}.kv_lock:lock",
+    "render": f"{__package__}.kv_render:render",
+    "export": f"{__package__}.kv_copy:export",
+    "import": f"{__package__}.kv_copy:import_",
+    "send": f"{__package__}.kv_outbox:send",
+    "take": f"{__package__}.kv_outbox:take",
+}
 
 
-@click.group(cls=command_group.Group)
+@click.group(cls=command_group.Group, commands=command_group.LazyCommands(_OTHER_COMMANDS))
 def kv() -> None:
     """Read, write, watch and lock keys in the coordinator's key-value store.
 
     Reads and writes at the coordinator are linearizable, so a read always sees every write that finished before it.
     """
-
-
-for _command in (
-    kv_lock.lock,
-    kv_render.render,
-    kv_copy.export,
-    kv_copy.import_,
-    kv_outbox.send,
-    kv_outbox.take,
-):
-    kv.add_command(_command)
 
 
 @kv.command()

@@ -2,6 +2,8 @@
 and `kv del`.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
 import tempfile

@@ -71,7 +71,7 @@ def program() -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def forward_signals(command: user_command.UserCommand, *, terminal: bool) -> Iterator[list[int]]:
+def forward_signals(command: "user_command.UserCommand", *, terminal: bool) -> Iterator[list[int]]:
     """Forward SIGTERM, SIGHUP and SIGINT to the user's command during the `with` block. Yields a list to which each
     received signal is appended.
 

@@ -1,0 +1,66 @@
+"""Defers the imports that the most frequent commands rarely use, because imports are most of a command's time.
+
+`install` puts a placeholder for each module in `MODULES` into `sys.modules`. The first use of one of its attributes
+imports the real module in the ordinary way, so a wrong entry costs time but changes no result.
+
+A listed module must always exist, must not be a package, and must not be imported for its side effects. If it is part
+of a package, it must be imported as `from package import module`.
+"""
+
+import _thread
+import importlib
+import sys
+import types
+
+_BY_PACKAGE = {
+    "": (
+        "array", "ast", "base64", "copy", "difflib", "hashlib", "ipaddress", "linecache", "ntpath", "random",
+        "selectors", "shlex", "stringprep", "struct", "subprocess", "tempfile", "textwrap", "token", "tokenize",
+        "traceback",
+    ),
+    "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
+    "coordinator.": ("role",),
+    "coordinator.apitypes.": (
+        "applications", "artifacts", "base", "migration", "people", "prepare", "programs", "secrets", "unsupported",
+        "views",
+    ),
+    "coordinator.cli.": ("line_breaks", "polling", "rollout_wait"),
+    "coordinator.cli.commands.keys.": ("kv_lock", "user_command", "watchdog"),
+    "coordinator.cli.output.": ("application_text",),
+    "coordinator.client.": ("local_socket", "polling", "taking", "waiting"),
+    "coordinator.client.portable.": ("closable",),
+    "coordinator.host.": ("dev_servers", "disk"),
+    "coordinator.support.": ("atomic_file", "measurements", "metric_catalogue", "redaction", "units"),
+}  # fmt: skip
+MODULES = tuple(package + name for package, names in _BY_PACKAGE.items() for name in names)
+_LOCK = _thread.RLock()
+
+
+class _Placeholder(types.ModuleType):
+    """Forwards to the module of the same name."""
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(_load(self), name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(_load(self), name, value)
+
+
+def _load(placeholder: _Placeholder) -> types.ModuleType:
+    with _LOCK:  # another thread must not remove the real module
+        if sys.modules.get(placeholder.__name__) is placeholder:
+            del sys.modules[placeholder.__name__]
+    return importlib.import_module(placeholder.__name__)
+
+
+def install() -> None:
+    """Defer the modules in `MODULES` that have not been imported yet."""
+    for name in MODULES:
+        sys.modules.setdefault(name, _Placeholder(name))
+    if "typing_extensions" not in sys.modules:
+        # msgspec takes three names from that large module if it can, and otherwise the same ones from `typing`.
+        sys.modules["typing_extensions"] = None  # type: ignore[assignment]
+        try:
+            importlib.import_module("msgspec")
+        finally:
+            del sys.modules["typing_extensions"]
