@@ -1,7 +1,5 @@
 """`tiercast bench ...`: benchmarks on your machine. Each command is imported when it is used."""
 
-import importlib
-
 import click
 
 from bench import signals
@@ -30,27 +28,12 @@ COMMANDS = {
     "report": "bench.report:report",
     "roles": "bench.idle_roles:roles",
     "secrets": "bench.secret_rotation:secret_rotation",
+    "startup": "bench.startup:startup",
     "store": "bench.store.command:store",
 }
 
 
-class _Group(command_group.Group):
-    """The `bench` command group, which imports each subcommand only when it is used."""
-
-    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 click's own signature
-        return sorted(COMMANDS)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002 as above
-        place = COMMANDS.get(cmd_name)
-        if place is None:
-            return None
-        module, _, attribute = place.partition(":")
-        command = getattr(importlib.import_module(module), attribute)
-        assert isinstance(command, click.Command)
-        return command
-
-
-@click.group(cls=_Group)
+@click.group(cls=command_group.Group, commands=command_group.LazyCommands(COMMANDS))
 def bench() -> None:
     """Run benchmarks on this machine, and compare Tiercast with other systems."""
     click.get_current_context().with_resource(signals.as_interrupts())
