@@ -89,6 +89,8 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
 _SERVED = AffectedComponents.AGENT | AffectedComponents.COORDINATOR
 _RUN = AffectedComponents.AGENT | AffectedComponents.WORKER
 _ENCODED_SECRET = r"(?<![$%])\{secret_(url|json):"  # noqa: S105 a pattern for placeholders
+_HOOKS = ("check", "applied", "pre_start", "post_stop", "standby", "synced", "promote", "position")
+_LITERAL_WORD = r"(?<![{$%])\{(?!(files|state|server|address|role|site|active)\})[a-z_]{2,20}\}(?!\})"
 _RANGE_TO_SUNDAY = r"(?i)(MON|TUE|WED|THU|FRI|SAT|[1-6])-(SUN|0)\b"
 
 # fmt: off
@@ -106,6 +108,8 @@ IN_DOCUMENTS: Final = (
     *parameters(8, "job", "sandbox"),
     *parameters(9, "process", "stop.delay"),
     *parameters(9, "job", "stop.delay"),
+    *parameters(9, "process", *_HOOKS, readers=_SERVED, matching=_LITERAL_WORD),
+    *parameters(9, "job", *_HOOKS, readers=_SERVED, matching=_LITERAL_WORD),
     *parameters(4, "job", "command", readers=_SERVED),
     *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
     *parameters(5, "job", "parameters", "follows", readers=_SERVED),
@@ -128,6 +132,8 @@ IN_DOCUMENTS: Final = (
     *keys(8, "Rollout.replace"),  # no server receives it either; see `IN_SOURCES`
     *parameters(5, "process", "restart_when", readers=_SERVED),
     *parameters(5, "job", "restart_when"),
+    *parameters(9, "process", "restart_when.references", readers=_SERVED | AffectedComponents.RELAY),
+    *parameters(9, "job", "restart_when.references"),
     *keys(7, "Document.applications", "Application.templates", "Application.rollout", "Application.window"),
 
     # Secrets and artifacts

@@ -173,7 +173,7 @@ PARAMETERS: Mapping[str, Any] = {
     "ready": _PROBE,
     "health": _PROBE,
     "stop": _allow_all("signal timeout scope delay"),
-    "restart_when": _allow_all("exec give_up"),
+    "restart_when": _allow_all("exec give_up references"),
     "limits": _allow_all("open_files memory cpu"),
     "sandbox": {**_allow_all("private_tmp read_only_system"), "no_new_privileges": _check_no_new_privileges},
     "environment": {ANY_NAME: _allow, model.NO_NEW_PRIVILEGES_VARIABLE: _check_no_new_privileges},

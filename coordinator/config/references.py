@@ -28,6 +28,10 @@ COMMANDS = (
     *("standby", "synced", "promote", "position"),
 )
 PROBES = ("ready", "health")
+RESTART_CHECK = "restart_when"
+"""Its command has references only if the compiler has set its key `references`. In a revision without that key, text
+such as `{port:db}` is literal.
+"""
 _REFERENCE = re.compile(r"\{((?:address|port):[A-Za-z][A-Za-z0-9_-]*)\}")
 _CORE_PORTS = {
     core_params.MIC: limits.PORT_MIC,
@@ -97,9 +101,9 @@ def referencing_strings(params: Params) -> Iterator[tuple[Path, str]]:
     for name in COMMANDS:
         if name in params:
             yield from _string_items((name,), params[name])
-    for name in PROBES:
+    for name in (*PROBES, RESTART_CHECK):
         probe = params.get(name)
-        if probe is not None and isinstance(probe, Mapping):
+        if probe is not None and isinstance(probe, Mapping) and (name != RESTART_CHECK or probe.get("references")):
             yield from _string_items((name, "exec"), probe.get("exec"))
     for section in ("environment", "files"):
         below = params.get(section)

@@ -66,11 +66,12 @@ def _unknown(text: str) -> frozenset[str]:
 
 
 @functools.lru_cache(1024)
-def suggest(word: str) -> str:
+def suggest(word: str, *, with_active: bool = False) -> str:
     """Suggest the placeholder that is most similar to the unknown name `word`. Return an empty string if none is
     similar.
     """
-    return _OTHERWISE.get(word) or next(iter(difflib.get_close_matches(word, NAMES, 1, 0.8)), "")
+    known = (*NAMES, "active") if with_active else NAMES
+    return _OTHERWISE.get(word) or next(iter(difflib.get_close_matches(word, known, 1, 0.8)), "")
 
 
 @functools.lru_cache(1024)

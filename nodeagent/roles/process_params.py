@@ -19,6 +19,7 @@ _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
+_HOOKS = ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE)
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle
 
@@ -93,6 +94,8 @@ class RestartWhen(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=
     """The restart waits until this command exits with status 0."""
     give_up: Duration = "1h"
     """The longest time for which the program can postpone a restart."""
+    references: bool = False
+    """Whether `exec` refers to other roles. The compiler sets this key."""
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
@@ -396,19 +399,14 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         """Validate the parameters that were added after the first release, and raise `ValueError` if one is
         invalid. These parameters have stricter checks than the original ones.
         """
-        for name in ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE):
+        for name in _HOOKS:
             words = getattr(self, name)
             if words is None:
                 continue
             if not words:
                 raise ValueError(f"the {name} command must not be empty")
-            known = (*placeholders.NAMES, "active") if name in WITH_ACTIVE else placeholders.NAMES
-            for placeholder in placeholders.find_unknown(words):
-                if placeholder not in known:
-                    raise ValueError(
-                        f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are "
-                        f"{', '.join(f'{{{n}}}' for n in known)}"
-                    )
+            if name not in WITH_ACTIVE and "active" in placeholders.find_unknown(words):
+                raise ValueError(f"{name} contains {{active}}, which is allowed only in {', '.join(WITH_ACTIVE)}")
         if self.health is not None and not self.health.is_repeatable:
             raise ValueError("the health probe must be a tcp, exec or http probe, because it runs repeatedly")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
@@ -533,7 +531,7 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     if not placeholders.find_unknown(text for _path, text in (*_arguments(params), *_file_templates(params))):
         return ()
     candidates = [
-        (path, placeholder, placeholders.suggest(placeholder), "")
+        (path, placeholder, placeholders.suggest(placeholder, with_active=path[0] in WITH_ACTIVE), "")
         for path, text in _arguments(params)
         for placeholder in placeholders.find_unknown((text,))
         if not (
@@ -557,17 +555,14 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
             f"did you mean {{{suggestion}}}?{more}",
         )
         for path, placeholder, suggestion, more in candidates
-        if suggestion
+        if suggestion not in {"", placeholder}
     )
 
 
 def _arguments(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield `(parameter path, text)` for each argument of the main command and the probe commands, and for each
-    environment value.
-
-    `check` and the other hooks are omitted, because `ProcessParams` already validates their placeholders.
-    """
-    yield from ((("command", index), word) for index, word in enumerate(params.command))
+    """Yield `(parameter path, text)` for each argument of a command, hook or probe, and for each environment value."""
+    for name in ("command", *_HOOKS):
+        yield from (((name, index), word) for index, word in enumerate(getattr(params, name) or ()))
     yield from ((("environment", name), text) for name, text in params.environment.items())
     for name, probe in (("ready", params.ready), ("health", params.health)):
         if probe is not None and probe.exec is not None:

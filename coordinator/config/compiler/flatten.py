@@ -134,6 +134,7 @@ class _FilledParams(msgspec.Struct, eq=False, gc=False):
     hashed: tuple[object, ...]
     """The values in a form that can be counted."""
     group: str | None
+    check_has_references: bool = False
 
 
 def _hashable(value: object) -> object:
@@ -349,15 +350,17 @@ class _Flattener:
         return bool(shape.params.get("stateful")) or "standby" in shape.params
 
     def _fill_params(self, role: layout.Role, usage: unused_variables.Usage) -> _FilledParams:
-        shape, filled, group = self._shared_settings(role.definition), [], None
+        shape, filled, group, refers = self._shared_settings(role.definition), [], None, False
         if shape.leaves or shape.group is not None:
             context = self._context(role, shape)
             filled = [self._evaluate_parameter(context, shape, leaf) for leaf in shape.leaves]
-            group = self._group(context, shape)
+            group, refers = self._group(context, shape), context.check_has_references
             if context.mentioned:
                 usage.record(context.scopes, context.mentioned)
         hashed = tuple(map(_hashable, filled))
-        return self._distinct.setdefault((shape, hashed, group), _FilledParams(shape, filled, hashed, group))
+        return self._distinct.setdefault(
+            (shape, hashed, group, refers), _FilledParams(shape, filled, hashed, group, refers)
+        )
 
     def _context(self, role: layout.Role, shape: _Shape) -> values.PlaceholderFiller:
         return values.PlaceholderFiller(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
@@ -372,7 +375,7 @@ class _Flattener:
 
             return file_templates.render_file(context, leaf)
         typed = leaf.filler is placeholders.FillingComponent.COMPILER or (
-            len(leaf.keys) == 1 and isinstance(leaf.value, str)
+            isinstance(leaf.value, str) and (len(leaf.keys) == 1 or leaf.keys[0] == references.RESTART_CHECK)
         )
         value = context.value(leaf.value, leaf.filler, typed=typed)
         if shape.kind in parameters.PROGRAM_TYPES and _is_indexed_probe_port(leaf, value):
@@ -471,6 +474,8 @@ class _Flattener:
             if not leaf.inherited or _differs(self._common[role.like, leaf.keys], value):
                 params = parameters.with_value(params, leaf.keys, value)
                 size += _size(value) - (0 if leaf.inherited else _size(leaf.value))
+        if item.check_has_references:
+            params = parameters.with_value(params, (references.RESTART_CHECK, "references"), value=True)
         if (
             role.params
             and role.like

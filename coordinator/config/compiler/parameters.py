@@ -126,7 +126,9 @@ def fillable_values(kind: str, params: Params) -> Iterator[tuple[Keys, Any, plac
         else set()
     )
     for keys, value in walk(params):
-        if keys in on_server:
+        if program and keys == (references.RESTART_CHECK, "exec"):
+            yield keys, value, placeholders.FillingComponent.RESTART_CHECK
+        elif keys in on_server:
             yield keys, value, placeholders.FillingComponent.SERVER
         elif not (program and keys[0] == "files" and keys[2:] == ("text",)) or isinstance(value, FileTemplate):
             yield keys, value, placeholders.FillingComponent.COMPILER

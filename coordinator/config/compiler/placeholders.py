@@ -47,6 +47,8 @@ class FillingComponent(enum.Enum):
     program.
     """
     COMPILER = "compiler"
+    RESTART_CHECK = "restart check"
+    """The compiler fills in these three, and the server the others. This applies to `restart_when.exec`."""
 
 
 class Placeholder(msgspec.Struct, frozen=True, gc=False):

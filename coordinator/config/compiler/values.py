@@ -173,6 +173,8 @@ class PlaceholderFiller:
         """Whether the current text was rendered from a file template. Such a text may deliberately refer to roles
         of other sites.
         """
+        self.check_has_references = False
+        """Whether `restart_when.exec` refers to another role; see `references.RESTART_CHECK`."""
         self._scopes: layout.Scopes | None = None
         self._variables: dict[tuple[str, Filler], Any] = {}
         self._evaluating: list[str] = []
@@ -318,7 +320,7 @@ class PlaceholderFiller:
     def _fill_placeholder(self, slot: placeholders.Placeholder, filler: Filler) -> str:
         kind = slot.kind
         if slot.argument is None:
-            return self._fill_argumentless(slot)
+            return self._fill_argumentless(slot, filler)
         if kind == placeholders.VARIABLE:
             value = self._fill_variable(slot, filler)
             if isinstance(value, list | dict):
@@ -330,9 +332,9 @@ class PlaceholderFiller:
         if kind not in placeholders.REFERENCES and kind not in placeholders.PASSED_ON:
             return self._report_unknown_placeholder(slot, f"{kind}:")
         is_directory = kind == "artifact" and str(self.params.get("directory")).startswith(slot.word)
-        is_checked_argument = kind in placeholders.PASSED_ON and self._is_in_restart_check()
-        if filler is not Filler.SERVER and not is_directory and not is_checked_argument:
+        if filler is Filler.COMPILER and not is_directory:
             return self._check_server_filled(slot)
+        self.check_has_references |= filler is Filler.RESTART_CHECK and kind in placeholders.REFERENCES
         return (
             self._fill_role_reference(slot) if kind in placeholders.REFERENCES else self._check_declared_argument(slot)
         )
@@ -341,7 +343,7 @@ class PlaceholderFiller:
         argument = slot.argument or ""
         return self.text(argument, Filler.COMPILER) if "{" in argument else argument
 
-    def _fill_argumentless(self, slot: placeholders.Placeholder) -> str:
+    def _fill_argumentless(self, slot: placeholders.Placeholder, filler: Filler) -> str:
         if slot.kind == placeholders.MALFORMED:
             hint = (
                 "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, "
@@ -355,18 +357,11 @@ class PlaceholderFiller:
             owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
             return owner.name if owner else slot.word
         if slot.kind in placeholders.OF_THE_SERVER:
-            is_filled = slot.kind != "active" and self._is_in_restart_check()
+            is_filled = slot.kind != "active" and filler is Filler.RESTART_CHECK
             return slot.word if is_filled else self._check_server_filled(slot)
         if slot.word == render_check.FILE and render_check.is_in(self.params.get("command")):
             return slot.word
         return self._report_unknown_placeholder(slot, slot.kind)
-
-    def _is_in_restart_check(self) -> bool:
-        """Return whether the value belongs to `restart_when.exec`. The server fills in its own placeholders there, but
-        no references to other roles, because `{literal:port:db}` would then change its meaning.
-        """
-        path = self.path()
-        return any(path[start : start + 3] == ("params", "restart_when", "exec") for start in range(len(path)))
 
     def _check_server_filled(self, slot: placeholders.Placeholder) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:

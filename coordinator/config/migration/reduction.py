@@ -40,7 +40,8 @@ class _References(msgspec.Struct):
             self.plain.add(id(params))
             return
         self.by.add(name)
-        self.roles.update(references.role_of(reference) for reference in references.in_params(params))
+        # A template's `restart_when` may have references that only the parameters of its roles declare.
+        self.roles.update(map(references.role_of, references.in_text(text.decode())))
         start_after, standby_on = params.get("start_after"), params.get("standby_on")
         self.roles.update(
             one for one in (start_after if isinstance(start_after, list | tuple) else ()) if isinstance(one, str)

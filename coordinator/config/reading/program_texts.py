@@ -12,7 +12,7 @@ from coordinator.config.reading import variable_numbers
 
 _TEXTS = (
     *(f"{command}.*" for command in references.COMMANDS),
-    *(f"{check}.exec.*" for check in (*references.PROBES, "restart_when")),
+    *(f"{check}.exec.*" for check in (*references.PROBES, references.RESTART_CHECK)),
     *("environment.*", "files.*", "files.*.text", "files.*.template", "files.*.mode", "umask"),
 )
 _DEFAULTS = "parameters.*.default"

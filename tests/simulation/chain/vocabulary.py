@@ -98,7 +98,7 @@ KEYS = {
     },
     "Stop": {**_all(STEP, "timeout scope delay"), "signal": UNUSED},
     "Sandbox": _all(STEP, "no_new_privileges private_tmp read_only_system"),
-    "RestartWhen": _all(STEP, "exec give_up"),
+    "RestartWhen": {**_all(STEP, "exec give_up"), "references": "only the compiler writes it"},
     "Secret": {**_all(STEP, "from generate environment"), "pin": UNUSED},
     "Voters": {"exclude": STEP, "only": UNUSED},
     "IcParams": {**_all(STEP, "etcd_port etcd_tokens etcd_scopes"), "port": UNUSED},

@@ -237,7 +237,7 @@ def test_the_instance_of_the_structure_is_preferred(on: str, first: str) -> None
         ({"standby_on": "c1", "ready": {"tcp": 8443}}, "S15", "port 8443 on c1 is already used by ws1"),
         ({"standby": None, "standby_on": "n2"}, "S18", "requires standby"),
         ({"lease": "15s"}, "S18", "lease is too short: 15s (minimum 20s"),
-        ({"promote": ["a", "{activ}"]}, "S18", "promote contains the unknown placeholder {activ}"),
+        ({"pre_start": ["a", "{active}"]}, "S18", "pre_start contains {active}"),
     ],
 )
 def test_a_standby_that_cannot_be_is_refused(params: dict[str, Any], rule: str, message: str) -> None:

@@ -199,8 +199,11 @@ def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> N
         ("files", "web.conf"): "did you mean {address}",
         ("files", "other", "text"): "did you mean {state}",
     }
-    with pytest.raises(msgspec.ValidationError, match=r"check contains the unknown placeholder \{flies\}"):
-        params(check=["nginx", "-c", "{flies}/nginx.conf"])
+    hooks = params(check=["nginx", "{flies}"], standby=["a", "{active}"], synced=["true"], promote=["a", "{activ}"])
+    assert {one.path: one.hint for one in process_params.find_warnings(hooks) if one.path[0] != "command"} == {
+        ("check", 1): "did you mean {files}?",
+        ("promote", 1): "did you mean {active}?",
+    }
 
 
 def test_a_job_that_keeps_restarting_gets_a_hint_on_declaring_that_it_ends() -> None:

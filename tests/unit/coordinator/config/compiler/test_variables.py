@@ -1,8 +1,10 @@
 """Variables, references and other placeholders."""
 
+import msgspec
 import pytest
 
-from coordinator.config import equivalence, model, reading, second_schema
+from coordinator import features
+from coordinator.config import equivalence, expansion, model, reading, references, second_schema
 from coordinator.config.compiler import placeholders, upgrade
 from coordinator.config.reading import explanation
 from nodeagent.roles import placeholders as server_placeholders
@@ -58,6 +60,34 @@ def test_a_restart_check_accepts_the_servers_placeholders_and_keeps_literal_text
     check = {"exec": ["idle", "{state}/busy", "{files}", "{address}", "{secret:db}", "{literal:port:pg}"]}
     placed = roles(shop(restart_when=check, secrets={"db": {"from": "db"}}))["b001-shop1"]
     assert list(placed.running_params["restart_when"]["exec"]) == [*check["exec"][:-1], "{port:pg}"]
+
+
+WORDS = ["x", "{address:pg}:{port:pg}", "{var:url}", "{var:tax}", "{literal:print}", "{literal:(}", "{secret:db}"]
+
+
+@pytest.mark.parametrize("name", [*references.COMMANDS[1:], *references.PROBES, "restart_when"])
+def test_every_hook_probe_and_check_accepts_the_placeholders_of_command(name):
+    own = {"standby": ["x"], "synced": ["x"], name: WORDS if name in references.COMMANDS else {"exec": WORDS}}
+    variables = {"variables": {"url": "{state}/{address:pg}"}}
+    changes = (shop(command=WORDS, secrets={"db": {"from": "db"}}, **own), variables)
+    params = roles(*changes)["b001-shop1"].running_params
+    words = params[name] if name in references.COMMANDS else params[name]["exec"]
+    assert list(words) == list(params["command"])
+    assert list(words[1:5]) == ["10.1.1.12:5432", "{state}/10.1.1.12", "19", "{print}"]
+    assert len(list(features.newer_parameters("process", {name: params[name]}, 8))) == (name not in references.PROBES)
+
+
+def test_the_references_of_a_restart_check_survive_printing_the_compiled_document():
+    document = compiled(shop(restart_when={"exec": ["idle", "{state}", "{port:ws1}"]}))
+    again = check_text(msgspec.json.encode(upgrade.to_source(document)).decode()).document
+    placed = expansion.expand(again).roles["b001-shop1"]
+    assert list(placed.running_params["restart_when"]["exec"]) == ["idle", "{state}", "8443"]
+
+
+def test_a_literal_in_a_restart_check_stays_literal_although_it_names_a_role():
+    placed = roles(shop(restart_when={"exec": ["idle", "{literal:port:b001-pg}"]}))["b001-shop1"]
+    assert dict(placed.running_params["restart_when"]).keys() == {"exec"}
+    assert placed.running_params["restart_when"]["exec"][1] == "{port:b001-pg}"
 
 
 def test_a_variable_keeps_its_type_outside_commands():
