@@ -3,8 +3,9 @@
 `install` puts a placeholder for each module in `MODULES` into `sys.modules`. The first use of one of its attributes
 imports the real module in the ordinary way, so a wrong entry costs time but changes no result.
 
-A listed module must always exist, must not be a package, and must not be imported for its side effects. If it is part
-of a package, it must be imported as `from package import module`.
+A listed module must always exist, and must not be imported for its side effects. If it is part of an unlisted package,
+it must be imported as `from package import module`. A package must be listed with all the modules that it imports,
+because Python could otherwise load one of them twice.
 """
 
 import _thread
@@ -18,6 +19,7 @@ _BY_PACKAGE = {
         "selectors", "shlex", "stringprep", "struct", "subprocess", "tempfile", "textwrap", "token", "tokenize",
         "traceback",
     ),
+    "json": ("", ".decoder", ".encoder", ".scanner"),
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
     "coordinator.": ("role",),
     "coordinator.apitypes.": (

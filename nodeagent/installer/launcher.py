@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import json
 import os
 import pathlib
 import re
@@ -60,16 +59,22 @@ def is_complete(prefix: pathlib.Path, version: object) -> bool:
 def read(prefix: pathlib.Path) -> State:
     """Return the state. If the state file is missing or damaged, choose a version that exists."""
     with contextlib.suppress(OSError, ValueError):
-        state = json.loads((prefix / STATE).read_bytes())
+        data = (prefix / STATE).read_bytes()
+        import json  # noqa: PLC0415 every command starts with this module, and many installations have no state
+
+        state = json.loads(data)
         if isinstance(state, dict) and is_complete(prefix, state.get("current")):
             return state
+    if is_complete(prefix, version := installed(prefix)):
+        return {"current": version}
     folders = sorted(prefix.glob("versions/[0-9]*"), key=lambda folder: -folder.stat().st_mtime)
-    candidates = (installed(prefix), *(folder.name for folder in folders))
-    return {"current": next((version for version in candidates if is_complete(prefix, version)), "")}
+    return {"current": next((folder.name for folder in folders if is_complete(prefix, folder.name)), "")}
 
 
 def write(prefix: pathlib.Path, state: State) -> None:
     """Replace the state file durably. Raises `OSError` on failure."""
+    import json  # noqa: PLC0415 as in `read`
+
     replace(prefix / STATE, json.dumps(state).encode(), 0o644)
 
 

@@ -38,7 +38,7 @@ RUNNING = fake_mic.rollout("running", ready=4, blocking=(fake_mic.LATE,), index=
 WITHIN_S = 60.0
 NOT_NEEDED = (
     "aiohttp", "anyio", "asyncio", "cryptography", "ctypes", "difflib", "hashlib", "importlib.abc",
-    "importlib.metadata", "logging", "pydantic", "random", "tempfile", "traceback", "typing_extensions", "yaml",
+    "importlib.metadata", "json", "logging", "pydantic", "random", "tempfile", "traceback", "typing_extensions", "yaml",
     "coordinator.cli.commands.keys.kv_copy", "coordinator.cli.commands.keys.kv_render",
 )  # fmt: skip
 OWN_MODULES = 80
@@ -160,8 +160,10 @@ assert "heapq" not in sys.modules
 assert difflib.get_close_matches("staus", ["status"]) == ["status"]
 redaction.CHAIN = 3
 assert sys.modules["coordinator.support.redaction"].CHAIN == 3
+import json.decoder
+assert json.decoder.JSONDecodeError is json.JSONDecodeError
 for name in deferred.MODULES:
-    assert not hasattr(sys.modules[name], "__path__"), name
+    assert not hasattr(sys.modules[name], "__path__") or name == "json", name
     assert sys.modules[name].__spec__.name == name
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)

@@ -7,6 +7,7 @@ from __future__ import annotations
 import atexit
 import base64
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -30,7 +31,6 @@ _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
 _BACKLOG_BYTES = 4 * 1024 * 1024  # that a watch reads ahead; more than a socket's buffer holds
 _ERROR = b'{"error"'
 _TEMPLATE_CHARACTERS = 255
-_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -41,6 +41,12 @@ class _DefaultRetry(float):
 
 
 DEFAULT_RETRY_S = _DefaultRetry(RESTART_S)
+
+
+@functools.cache
+def _encoder() -> json.JSONEncoder:
+    """Create the encoder on first use, because most commands need no `json`."""
+    return json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 def checked(line: bytes) -> bytes:
@@ -85,7 +91,7 @@ class Exchange:
         self._answered_at = 0.0
 
     async def send(self, request: Mapping[str, object]) -> None:
-        line = _ENCODER.encode(request).encode() + b"\n"
+        line = _encoder().encode(request).encode() + b"\n"
         try:
             if self._socket is None:
                 self._socket = ownership.register(socket.socket(socket.AF_UNIX))
@@ -477,7 +483,7 @@ def _add_previous_values(line: bytes, items: dict[bytes, object]) -> bytes:
         event["previous"] = items.pop(key, None)
         if event["type"] == "put":
             items[key] = item
-    return _ENCODER.encode(batch).encode()
+    return _encoder().encode(batch).encode()
 
 
 def _merge_batches(lines: list[bytes]) -> tuple[bytes, list[bytes]]:
@@ -488,7 +494,7 @@ def _merge_batches(lines: list[bytes]) -> tuple[bytes, list[bytes]]:
     if not batches:
         return lines[0], lines[1:]
     events = [event for batch in batches for event in batch.get("events", ())]
-    return _ENCODER.encode({**batches[-1], "events": events}).encode(), lines[len(batches) :]
+    return _encoder().encode({**batches[-1], "events": events}).encode(), lines[len(batches) :]
 
 
 def watch(
