@@ -35,16 +35,12 @@ class Range(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     keys_only: bool = False
 
 
-class Item(msgspec.Struct, frozen=True, kw_only=True):
-    """A key with its value."""
+class Pair(msgspec.Struct, frozen=True, kw_only=True):
+    """A key and a value, as text or in base64."""
 
     key: str
     value: str = ""
     encoding: Annotated[str, decoding.open_enum("", "base64")] = ""
-    create_revision: int = 0
-    mod_revision: int = 0
-    version: int = 0
-    lease: int = 0
 
     @property
     def data(self) -> bytes:
@@ -60,6 +56,15 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
     def name(self) -> str:
         """Return the key for display, with bytes that are not UTF-8 escaped."""
         return base64.b64decode(self.key).decode("utf-8", "backslashreplace") if self.encoding == "base64" else self.key
+
+
+class Item(Pair, frozen=True, kw_only=True):
+    """A key with its value."""
+
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
+    lease: int = 0
 
 
 class Reporter(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +129,8 @@ class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     prefix: bool = False
     limit: int = 0
     ttl_s: float | msgspec.UnsetType = msgspec.UNSET
+    registration: bool | msgspec.UnsetType = msgspec.UNSET
+    """Marks a put with a lease as a service registration, which does not start a history."""
 
 
 class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -236,6 +243,61 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """The prefixes of `keys.report` and `keys.outbox`, under which only servers write."""
     former_outboxes: tuple[str, ...] = ()
     """The outbox prefixes of earlier documents, under which only servers write entries."""
+    history_prefixes: tuple[str, ...] = ()
+    """The prefixes of `keys.history`."""
+    history_entries: int = 0
+    """The entries of all histories. They are not a part of `keys`, but count against `quota_keys` too."""
+    history_bytes: int = 0
+    """The part of `size_bytes` that the histories use."""
+
+
+class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Reads the recent changes of one key or, with `prefix`, of all keys that start with it."""
+
+    key: str = ""
+    prefix: bool = False
+    limit: int = 0
+    after: str = ""
+    """The field `next` of the previous page."""
+
+
+class HistoryEntry(Pair, frozen=True, kw_only=True):
+    """One change of a key. An entry of the type `gap` says that changes may be missing at its place."""
+
+    type: Annotated[str, decoding.open_enum("put", "delete", "expire", "gap")]
+    revision: int = 0
+    """The store revision of the change, or 0 if it is unknown."""
+    time: float | None = None
+    """The time of the change in seconds since 1970, or null if it is unknown."""
+    account: str = ""
+    """Who has made the change. It is empty for an expiry, and if the account is unknown."""
+    lease: int = 0
+
+
+class History(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of changes, newest first."""
+
+    revision: int
+    recorded: bool
+    """Whether `keys.history` covers the key, or a part of the prefix."""
+    entries: tuple[HistoryEntry, ...] = ()
+    mod_revision: int = 0
+    """For a single key, its current revision, or 0 if the key does not exist."""
+    next: str = ""
+    """If there is another page, the value of `after` for it."""
+
+
+class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    key: str
+    prefix: bool = False
+
+
+class Purged(msgspec.Struct, frozen=True, kw_only=True):
+    """The numbers of keys and of history entries that a purge has removed."""
+
+    revision: int
+    deleted: int
+    entries: int
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):

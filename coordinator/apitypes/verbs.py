@@ -54,6 +54,8 @@ class Verb(enum.StrEnum):
     KV_DELIVERY = "kv.delivery"
     KV_ENDPOINTS = "kv.endpoints"
     KV_USAGE = "kv.usage"
+    KV_HISTORY = "kv.history"
+    KV_PURGE = "kv.purge"
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"
     KV_REVOKE = "kv.revoke"

@@ -1,4 +1,4 @@
-"""Works out which key prefixes the document's `keys.publish` sends to each site."""
+"""Works out which key prefixes the document's `keys.publish` sends to each site, and which have a history."""
 
 from collections.abc import Iterable
 
@@ -34,6 +34,11 @@ def prefixes_for_site(document: model.Document, site: str) -> tuple[bytes, ...]:
     """Return the published key prefixes that a site receives, as absolute store keys."""
     written = document.keys.publish if document.keys else ()
     return drop_nested_prefixes(absolute_key(prefix.replace("{site}", site)) for prefix in written)
+
+
+def history_prefixes(document: model.Document) -> tuple[bytes, ...]:
+    """Return the prefixes of `keys.history`, as absolute store keys."""
+    return drop_nested_prefixes(map(absolute_key, document.keys.history if document.keys else ()))
 
 
 def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]:

@@ -26,6 +26,7 @@ from coordinator.mic.backup import export, losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
+from coordinator.mic.kv import history as key_history
 from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.members import finish
 from coordinator.mic.migration import admin_endpoints
@@ -105,6 +106,7 @@ CONTROLLERS = (
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("lease clock", lease_upkeep.keep_time),
+    controllers.Controller("key history", key_history.reconcile, wakes_on_change=True),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
@@ -216,6 +218,7 @@ class Mic:
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._track_quota)
             tasks.start_soon(lease_upkeep.run, self.ctx)
+            tasks.start_soon(key_history.store_continuously, self.ctx)
             tasks.start_soon(self._step_down_after_move)
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
@@ -263,6 +266,7 @@ class Mic:
     async def _track_quota(self) -> None:
         """Track how much of their quota the users' keys occupy."""
         if self.ctx.kv is not None:
+            self.ctx.kv.follow_document()
             with contextlib.suppress(
                 errors.NoQuorumError
             ):  # the store has closed, so this coordinator is stepping down

@@ -17,6 +17,13 @@ def absolute(name: str) -> str:
     return name if name.startswith("/") else ROOT + name
 
 
+def is_named_after_lease(name: str, lease: int) -> bool:
+    """Return whether a key with this lease is a place in the queue of a lock, an election or a semaphore. All clients
+    of a lock apply this rule. A few of etcd's client libraries write the lease in decimal.
+    """
+    return lease != 0 and name.rpartition("/")[2] in {f"{lease:x}", str(lease)}
+
+
 def leading_slash_hint(name: str) -> str:
     """Return a hint for an absolute name outside the users' keys, and an empty string for any other name."""
     if absolute(name).startswith(ROOT):

@@ -148,7 +148,7 @@ SYSTEM = {
     "server_keys_limit": Metric(
         "The limits of `server_keys_usage`. The limit of a prefix falls as the other prefixes grow.", ("resource",)
     ),
-    "kv_keys": Metric("The number of keys in the key-value store"),
+    "kv_keys": Metric("The number of keys in the key-value store, including the entries of their histories"),
     "kv_quota_keys": Metric("The quota for the number of keys"),
     "store_database_bytes": Metric("With a store in etcd, the size of its database file"),
     "store_database_quota_bytes": Metric("With a store in etcd, the size at which etcd rejects all writes"),

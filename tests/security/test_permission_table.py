@@ -90,6 +90,8 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/kv/delivery"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/endpoints"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/usage"): Permission.VIEWER,
+    ("GET", "/api/admin/v1/kv/history"): Permission.VIEWER,
+    ("POST", "/api/admin/v1/kv/purge"): Permission.OPERATOR,
     ("GET", "/api/admin/v1/kv/leases"): Permission.VIEWER,
     ("POST", "/api/admin/v1/kv/put"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/kv/delete"): Permission.OPERATOR,

@@ -19,6 +19,16 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_DELIVERY: kv.Delivery(revision=42, confirmed=3, offline=("n2",)),
     base.Verb.KV_ENDPOINTS: kv.Endpoints(),
     base.Verb.KV_USAGE: kv.Usage(revision=42, keys=3, size_bytes=2048, quota_keys=500_000, quota_bytes=268_435_456),
+    base.Verb.KV_HISTORY: kv.History(
+        revision=42,
+        recorded=True,
+        mod_revision=42,
+        entries=(
+            kv.HistoryEntry(type="put", key=ITEM.key, value="n1", revision=42, time=1_799_745_242.0, account="deploy"),
+            kv.HistoryEntry(type="put", key=ITEM.key, value="n2", revision=41),
+        ),
+    ),
+    base.Verb.KV_PURGE: kv.Purged(revision=46, deleted=1, entries=2),
     base.Verb.KV_TAKE: kv.Taken(backlog=3),
     base.Verb.KV_GRANT: LEASE,
     base.Verb.KV_KEEPALIVE: LEASE,

@@ -51,7 +51,8 @@ async def put(call: service.Call) -> Any:
     key = spans.from_request_range(request.key, b"").start
     access = operations.Access(call.ctx, call.caller)
     access.rights.check_write(key)
-    branches = keyspace_transactions.Branches(success=(commands.Put(key, request.value, request.lease),))
+    operation = commands.Put(key, request.value, request.lease)
+    branches = keyspace_transactions.Branches(success=(operation,), author=access.author)
     if request.lease:
         await operations.check_leases_and_deletes(access, branches)
     result = await access.space.commit(branches)

@@ -85,7 +85,9 @@ async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
-    store_txn = transactions.Branches(tuple(map(_to_store_compare, request.compare)), success, failure)
+    store_txn = transactions.Branches(
+        tuple(map(_to_store_compare, request.compare)), success, failure, author=access.author
+    )
     await _check_limits(access, store_txn)
     result = await access.space.commit(store_txn)
     return _build_response(branches[0 if result.succeeded else 1], result)
@@ -123,7 +125,7 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> An
             operations = _operations(branch)
             if not any(isinstance(operation, commands.Put | commands.Delete) for operation in operations):
                 return await _execute_read_only(access, request)
-            store_txn = transactions.Branches(view.conditions, operations)
+            store_txn = transactions.Branches(view.conditions, operations, author=access.author)
             await _check_limits(access, store_txn)
             result = await commit(store_txn)
             if result.succeeded:

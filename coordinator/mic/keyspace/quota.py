@@ -1,7 +1,8 @@
 """Tracks how much of the quota the users' keys use, by watching `/kv/` and reserving space for pending
 transactions.
 
-Stored and pending data together never exceed the quota. The configuration does not count towards the quota.
+Stored and pending data together never exceed the quota, except through the entries that a deletion adds to a history.
+The histories count towards the quota, and the same watch keeps them current. The configuration does not count.
 """
 
 import contextlib
@@ -10,13 +11,16 @@ from collections.abc import Collection, Iterable
 
 import anyio
 
-from coordinator import errors, limits
+from coordinator import effects, errors, limits
 from coordinator.config import upward_keys
-from coordinator.mic.keyspace import attachments, server_keys, site_quota
+from coordinator.mic.keyspace import attachments, history_recorder, server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
+from coordinator.mic.state import records
 from coordinator.store import port
 
 COUNTED_S = 15.0  # counting a full quota takes about a second
+AGAIN_S = 0.5  # after a failed read
+NO_GROWTH = history_recorder.Growth()
 
 
 class Usage:
@@ -24,8 +28,13 @@ class Usage:
     long as this coordinator is the leader.
     """
 
-    def __init__(self, store: port.Store) -> None:
+    def __init__(self, store: port.Store, clock: effects.Clock | None = None, term: int = 0) -> None:
+        """`clock` and `term` are needed only for histories."""
         self._store = store
+        self._wall = float if clock is None else clock.wall
+        self.history = history_recorder.Recorder(term)
+        self._history_events: list[port.Event] = []
+        self._watching: anyio.CancelScope | None = None
         self._external = store if isinstance(store, port.External) else None
         self._sizes: dict[bytes, int] = {}
         self._held: set[Reservation] = set()
@@ -35,7 +44,7 @@ class Usage:
         self.attachments = attachments.Attachments()
         self._advanced: anyio.Event | None = None
         self._counted = anyio.Event()
-        self._is_counted = False
+        self.is_counted = False
         self._counting = 0
         """The revision of the last change that was too large to count at once."""
         self.size_bytes = 0
@@ -44,6 +53,15 @@ class Usage:
     @property
     def keys(self) -> int:
         return len(self._sizes)
+
+    @property
+    def total_keys(self) -> int:
+        """The number of keys and history entries, which counts against `quota_keys`."""
+        return len(self._sizes) + self.history.index.entries
+
+    @property
+    def total_bytes(self) -> int:
+        return self.size_bytes + self.history.index.size_bytes
 
     @property
     def quota_bytes(self) -> int:
@@ -80,6 +98,16 @@ class Usage:
         ):
             self.of_servers = server_keys.ServerKeys(templates, self._sizes, known)
 
+    def keep_history(self, prefixes: tuple[bytes, ...]) -> None:
+        """Set the prefixes that have a history. If they differ, writes wait until all keys have been read again."""
+        if prefixes == self.history.prefixes:
+            return
+        self.history.prefixes = prefixes
+        if self.is_counted:
+            self.is_counted, self._counted = False, anyio.Event()
+        if self._watching is not None:
+            self._watching.cancel()
+
     async def wait_for_revision(self, revision: int) -> None:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
         with anyio.fail_after(COUNTED_S):
@@ -97,22 +125,46 @@ class Usage:
         if self._external is not None and self._external.space is None:
             with contextlib.suppress(errors.TiercastError):  # the default quota applies until a later status
                 await self._store.status()  # measures the store, on whose size the quota depends
-        watch = self._store.watch(state_keys.KV)
-        try:
-            while True:
-                batch = await watch.next()
-                for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
-                    if start:
-                        self._counting = batch.revision
-                        await anyio.sleep(limits.KV_TURN_PAUSE_S)
-                    self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
-                self._finish_batch(batch)
-        finally:
-            watch.close()
+        while True:
+            self._watching = anyio.CancelScope()
+            with self._watching, contextlib.closing(self._store.watch(state_keys.KV_AND_HISTORY)) as watch:
+                await self._follow(watch)
+
+    async def _follow(self, watch: port.Watch) -> None:
+        self._history_events = []
+        while True:
+            batch = await watch.next()
+            for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
+                if start:
+                    self._counting = batch.revision
+                    await anyio.sleep(limits.KV_TURN_PAUSE_S)
+                self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
+            if batch.reset is not None:
+                self._reset(batch.reset, await self._read_key_leases(batch.reset))
+            elif self._history_events:
+                self.history.apply(self._history_events, batch.revision, self._wall())
+                self._history_events = []
+            self._finish_batch(batch)
+
+    async def _read_key_leases(self, scan: port.Scan) -> set[int]:
+        """Return the leases of puts with a TTL, if the history needs them."""
+        while any(item.lease for item in self.history.covered(scan)):
+            try:
+                items = (await self._store.scan(state_keys.KV_LEASES)).items
+            except errors.TiercastError:
+                await anyio.sleep(AGAIN_S)
+                continue
+            return {state_keys.kv_lease_id(one.key) for one in items if records.USER_LEASE.decode(one.value).key_writer}
+        return set()
 
     def _count(self, events: Iterable[port.Event]) -> None:
+        recorded = (state_keys.KV_HISTORY, *self.history.prefixes)
         for event in events:
             key = event.item.key
+            if key.startswith(recorded):
+                self._history_events.append(event)
+                if key.startswith(state_keys.KV_HISTORY):
+                    continue
             self.attachments.update(event.item)
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
             if new == old:
@@ -125,13 +177,18 @@ class Usage:
             self.published.count(key, bool(new) - bool(old), new - old)
             self.of_servers.count(key, old, new)
 
+    def _reset(self, scan: port.Scan, key_leases: set[int]) -> None:
+        items = history_recorder.with_prefix(scan.items, state_keys.KV)
+        self._sizes = {item.key: _size(item.key, item.value) for item in items}
+        self.size_bytes = sum(self._sizes.values())
+        self.published = self.by_site(self.published.sites)
+        self.of_servers.recount(self._sizes)
+        self.attachments.reset(items)
+        self.history.reset(scan, key_leases, self._wall())
+        self.is_counted = True
+        self._counted.set()
+
     def _finish_batch(self, batch: port.Batch) -> None:
-        if batch.reset is not None:
-            self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
-            self.size_bytes = sum(self._sizes.values())
-            self.published = self.by_site(self.published.sites)
-            self.of_servers.recount(self._sizes)
-            self.attachments.reset(batch.reset.items)
         self.revision = batch.revision
         if self._advanced is not None:
             self._advanced.set()
@@ -139,9 +196,6 @@ class Usage:
         if self._held:
             self._held = {one for one in self._held if not one.revision or one.revision > batch.revision}
             self._held_bytes = sum(map(operator.attrgetter("size_bytes"), self._held))
-        if not self._is_counted:
-            self._is_counted = True
-            self._counted.set()
 
     async def wait_until_counted(self) -> None:
         """Wait until the initial count of all keys, and that of a large change, is complete. Raises
@@ -149,65 +203,72 @@ class Usage:
         """
         with anyio.move_on_after(COUNTED_S):
             await self._counted.wait()
+            while not self.is_counted:  # the prefixes have changed again
+                await self._counted.wait()
             await self._wait_until(self._counting)
             return
         raise errors.NoCoordinatorError(
             "the coordinator is still counting the keys under /kv/", hint="try again shortly"
         )
 
-    async def reserve(self, puts: dict[bytes, int]) -> "Reservation":
+    async def reserve(self, puts: dict[bytes, int], history: history_recorder.Growth = NO_GROWTH) -> "Reservation":
         """Reserve quota for a write, after which the caller must call `release`. `puts` maps each key to the size
         of its value.
 
         Raises `NoSpaceError` if the write would exceed a quota, and `NoCoordinatorError` if the existing keys are
         still being counted.
         """
-        if not self._is_counted:
+        if not self.is_counted:
             await self.wait_until_counted()
         try:
-            return self._reserve(puts)
+            return self._reserve(puts, history)
         except errors.NoSpaceError:
             await self.wait_until_counted()  # the count may be about to include a write that has freed space
-        return self._reserve(puts)
+        return self._reserve(puts, history)
 
-    def try_reserve(self, key: bytes, value: bytes) -> "Reservation | None":
+    def try_reserve(
+        self, key: bytes, value: bytes, history: history_recorder.Growth = NO_GROWTH
+    ) -> "Reservation | None":
         """Like `reserve` for one put, but raises `NoSpaceError` instead of waiting. Return None if the put replaces a
         value that is at least as large, and therefore needs no reservation.
         """
-        if len(key) + len(value) <= self._sizes.get(key, 0):
+        if len(key) + len(value) <= self._sizes.get(key, 0) and history == NO_GROWTH:
             return None
-        if not self._is_counted:
+        if not self.is_counted:
             raise errors.NoSpaceError("the keys under /kv/ are still being counted")
-        return self._reserve({key: len(value)})
+        return self._reserve({key: len(value)}, history)
 
-    def _reserve(self, puts: dict[bytes, int]) -> "Reservation":
-        added, new_keys, growth = {}, 0, 0
+    def _reserve(self, puts: dict[bytes, int], history: history_recorder.Growth) -> "Reservation":
+        added, (new_keys, growth) = {}, history
         for key, size in puts.items():
             is_new, more_bytes = key not in self._sizes, max(0, len(key) + size - self._sizes.get(key, 0))
             added[key], new_keys, growth = (int(is_new), more_bytes), new_keys + is_new, growth + more_bytes
         if self.published.sites:
             self.published.check(added, (other.growth for other in self._held))
         reserved_bytes = self._held_bytes
-        if growth and self.size_bytes + reserved_bytes + growth > self.quota_bytes:
+        if growth and self.total_bytes + reserved_bytes + growth > self.quota_bytes:
             raise errors.NoSpaceError(
                 f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and "
-                f"{self.size_bytes + reserved_bytes} of {self.quota_bytes} are in use",
-                hint=(
-                    "delete keys, or attach them to leases so that they expire; configuration changes are not affected"
-                ),
+                f"{self.total_bytes + reserved_bytes} of {self.quota_bytes} are in use",
+                hint=self._no_space_hint(),
             )
-        if new_keys and self.keys + new_keys > self.quota_keys:
+        if new_keys and self.total_keys + new_keys > self.quota_keys:
             raise errors.NoSpaceError(
-                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit "
+                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.total_keys} (limit "
                 f"{self.quota_keys})",
-                hint=(
-                    "delete keys, or attach them to leases so that they expire; configuration changes are not affected"
-                ),
+                hint=self._no_space_hint(),
             )
         reservation = Reservation(added, growth)
         self._held.add(reservation)
         self._held_bytes += growth
         return reservation
+
+    def _no_space_hint(self) -> str:
+        if self.history.index.entries:
+            advice = "histories count too, so delete keys with their histories by `tiercast kv del --purge`"
+        else:
+            advice = "delete keys, or attach them to leases so that they expire"
+        return f"{advice}; configuration changes are not affected"
 
     def release(self, held: "Reservation") -> None:
         """End a quota reservation. If something was written, the space stays reserved until the usage count

@@ -2,7 +2,8 @@
 
 Every transaction and lease command is conditional on this coordinator's leadership term (invariant I7). If the
 term has ended, no branch that writes is executed. A request is not executed a second time under the same id. An
-acknowledged transaction is in the store, and a transaction whose outcome is unknown is reported as unknown.
+acknowledged transaction is in the store, and a transaction whose outcome is unknown is reported as unknown. Every write
+of a user's key passes through this module, which adds the records for the key's history to the same transaction.
 """
 
 import contextlib
@@ -16,11 +17,12 @@ import msgspec
 
 from coordinator import effects, errors, limits, names
 from coordinator.apitypes import digests
-from coordinator.config import model, topology, upward_keys
+from coordinator.config import model, published_keys, topology, upward_keys
 from coordinator.mic.keyspace import (
     ack_keys,
     ceilings,
     compactions,
+    history_recorder,
     lease_table,
     quiet_ranges,
     quota,
@@ -41,6 +43,7 @@ MARKER_TTL_S = request_records.TTL_S
 MARKER_RENEWED_S = request_records.LEASE_USED_S
 CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
+_NO_ENTRY: tuple[tuple[commands.Put, ...], history_recorder.Growth] = (), quota.NO_GROWTH
 _CREATE, _EQUAL = commands.Target.CREATE, commands.Relation.EQUAL
 
 
@@ -52,6 +55,7 @@ class Branches(msgspec.Struct, frozen=True):
     failure: tuple[commands.Operation, ...] = ()
     fingerprint: bytes = b""
     """If set, what identifies a repetition of the request, in place of the conditions and operations."""
+    author: history_recorder.Author = history_recorder.Author()
 
 
 class Publisher(Protocol):
@@ -86,7 +90,8 @@ class Keyspace:
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
-        self.usage = quota.Usage(store)
+        self.usage = quota.Usage(store, clock, held.term)
+        self.history = self.usage.history
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
@@ -125,11 +130,16 @@ class Keyspace:
     @property
     def server_keys(self) -> server_keys.ServerKeys:
         """The keys that servers write according to the active document."""
+        self.follow_document()
+        return self.usage.of_servers
+
+    def follow_document(self) -> None:
+        """Apply the section `keys` of the active document. The call is cheap if the document has not changed."""
         if self._document is not None and (document := self._document()) is not self._followed:
             self._followed, templates = document, upward_keys.of_document(document)
             self.usage.count_server_keys(templates, self._known_outboxes)
             self.usage.of_servers.set_servers(topology.site_by_server(document) if templates.both else {})
-        return self.usage.of_servers
+            self.usage.keep_history(published_keys.history_prefixes(document))
 
     def remember_outboxes(self, templates: tuple[str, ...]) -> None:
         """Set the outboxes that the active document and earlier ones have listed."""
@@ -161,7 +171,9 @@ class Keyspace:
             finally:
                 self._slots.release()
 
-    def start_put(self, put: commands.Put, request: str, on_finished: Callable[[int | None], None]) -> bool:
+    def start_put(
+        self, put: commands.Put, request: str, on_finished: Callable[[int | None], None], account: str = ""
+    ) -> bool:
         """Submit a put to the local member of the store, if that needs no wait. `on_finished` later gets the put's
         revision, 0 if the put has had no effect, or None if that is unknown. Raises the errors of `commit`.
 
@@ -174,7 +186,8 @@ class Keyspace:
         if replica is None or must_wait or (self._can_lose_results and not (request and self.confirmed_replica)):
             return False
         self._check_put(put)
-        reservation = self.usage.try_reserve(put.key, put.value)
+        entries, growth = self._record_put(put, account) if put.key.startswith(self.history.prefixes) else _NO_ENTRY
+        reservation = self.usage.try_reserve(put.key, put.value, growth)
         conditions: tuple[commands.Compare, ...] = (self._leadership.guard,)
         operations: tuple[commands.Operation, ...] = (put,)
         session, key = None, b""
@@ -193,6 +206,7 @@ class Keyspace:
             self.started_puts -= 1
             if revision:
                 self._committed_at = now
+                self.history.written = max(self.history.written, revision) if entries else self.history.written
             if session is not None:
                 session.running, session.key = session.running - 1, key if revision else session.key
             if reservation is not None:
@@ -203,7 +217,7 @@ class Keyspace:
 
         self.started_puts += 1
         self._lock.enter()
-        replica.submit(commands.Txn(conditions, operations), finish)
+        replica.submit(commands.Txn(conditions, operations + entries), finish)
         return True
 
     def _check_put(self, put: commands.Put) -> None:
@@ -211,6 +225,12 @@ class Keyspace:
             servers.check((put,))
         if put.lease:
             self.leases.check_usable(put.lease)
+
+    def _record_put(self, put: commands.Put, account: str) -> tuple[tuple[commands.Put, ...], history_recorder.Growth]:
+        """Return the entry for a put, and its size. Raises `NoSpaceError` instead of waiting for the count of keys."""
+        if not self.usage.is_counted:
+            raise errors.NoSpaceError("the keys under /kv/ are still being counted")
+        return self.history.record((put,), history_recorder.Author(account), self._clock.wall())
 
     @contextlib.asynccontextmanager
     async def exclusive(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
@@ -236,7 +256,12 @@ class Keyspace:
             for item in (*arguments.success, *arguments.failure)
             if isinstance(item, commands.Put) and item.key.startswith(keys.KV)
         }
-        reservation = await self.usage.reserve(puts)
+        self.follow_document()
+        if not self.usage.is_counted:
+            await self.usage.wait_until_counted()
+        original = arguments
+        arguments, growth = self._with_history(original, is_repeatable=bool(request))
+        reservation = await self.usage.reserve(puts, growth)
         try:
             reservation.leases = _leases(arguments)
             for lease in reservation.leases:
@@ -251,7 +276,31 @@ class Keyspace:
             self._committed_at = self._clock.monotonic()
         finally:
             self.usage.release(reservation)
-        return result
+        return result if arguments is original else self._without_history(result, original, arguments)
+
+    def _with_history(self, arguments: Branches, *, is_repeatable: bool) -> tuple[Branches, history_recorder.Growth]:
+        """Return a transaction with the records for the histories of its keys, and the space that they need."""
+        if not self.history.prefixes and not arguments.author.is_purge:
+            return arguments, quota.NO_GROWTH
+        wall = self._clock.wall()
+        success, growth = self.history.record(arguments.success, arguments.author, wall)
+        failure: tuple[commands.Put, ...] = ()
+        if arguments.failure:
+            failure, other = self.history.record(arguments.failure, arguments.author, wall)
+            growth = history_recorder.Growth(*map(max, growth, other))
+        if not success and not failure:
+            return arguments, growth
+        fingerprint = _fingerprint(arguments) if is_repeatable else b""  # a repetition gets other records
+        return Branches(
+            arguments.compare, arguments.success + success, arguments.failure + failure, fingerprint
+        ), growth
+
+    def _without_history(self, result: port.TxnResult, original: Branches, extended: Branches) -> port.TxnResult:
+        """Return the result of the `original` transaction."""
+        own, executed = (one.success if result.succeeded else one.failure for one in (original, extended))
+        if len(executed) > len(own) and not result.repeated:
+            self.history.written = max(self.history.written, result.revision)
+        return msgspec.structs.replace(result, responses=_user_responses(result, own))
 
     # --- leases -----------------------------------------------------------------------------------------------------
 
@@ -267,12 +316,16 @@ class Keyspace:
         """
         await self._await_as_leader(self.store.keep_alive(lease, (self._leadership.guard,)))
 
-    async def revoke(self, lease: int) -> None:
-        """Revoke a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
-        no longer the leader, or any error of the store.
+    async def revoke(self, lease: int, account: str = "") -> None:
+        """Revoke a lease for an account, or without one because its time is up. Raises `NotFoundError` if the lease
+        does not exist, `DeposedError` if this coordinator is no longer the leader, or any error of the store.
         """
         async with self._lock:
-            await self._await_as_leader(self.store.revoke(lease, (self._leadership.guard,)))
+            with contextlib.ExitStack() as stack:
+                if account and self.history.prefixes:
+                    await self.usage.wait_until_counted()
+                    stack.enter_context(self.history.revoking(lease, account, self._clock.wall()))
+                await self._await_as_leader(self.store.revoke(lease, (self._leadership.guard,)))
 
     async def _await_as_leader(self, act: Awaitable[T]) -> T:
         try:
@@ -401,8 +454,7 @@ class Keyspace:
             async with self._granting:
                 if self.records.needs_lease(now := self._clock.monotonic()):
                     self.records.add_lease(await self.grant(request_records.TTL_S), now)
-        txn = commands.Txn(arguments.compare, arguments.success, arguments.failure)
-        digest = hashlib.sha256(arguments.fingerprint or digests.transaction(txn)).digest()
+        digest = hashlib.sha256(_fingerprint(arguments)).digest()
         record = self.records.begin(request, digest, now)
         stored = False
         try:
@@ -418,6 +470,12 @@ class Keyspace:
         finally:
             self.records.end(record, stored=stored)
         return result
+
+
+def _fingerprint(arguments: Branches) -> bytes:
+    return arguments.fingerprint or digests.transaction(
+        commands.Txn(arguments.compare, arguments.success, arguments.failure)
+    )
 
 
 def _leases(arguments: Branches) -> list[int]:

@@ -62,7 +62,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: k
     """
     access = _writer(ctx, caller)
     _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
-    await access.space.revoke(request.lease)
+    await access.space.revoke(request.lease, caller.name)
     access.space.leases.remove(request.lease)
     return kv_types.Ended(lease=request.lease)
 

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import effects, errors, limits
 from coordinator.apitypes import kv as kv_types
-from coordinator.mic.keyspace import ack_keys, ceilings, key_access, transactions
+from coordinator.mic.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
 from coordinator.mic.kv import acks, key_leases, previous_values, replay
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
@@ -113,6 +113,10 @@ class Access(ReadAccess):
         assert ctx.kv is not None, "the leader always has a keyspace"
         super().__init__(ctx.kv, caller, ctx.master_domain, ctx.clock)
         self._ctx, self._caller = ctx, caller
+
+    @property
+    def author(self) -> history_recorder.Author:
+        return history_recorder.Author(self.holder)
 
     async def scan(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
         if query.prefix.startswith(ack_keys.PREFIX):
@@ -304,16 +308,20 @@ async def _watch_response(
 
 async def usage(ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing) -> kv_types.Usage:
     space = Access(ctx, caller).space
+    space.follow_document()
     counted = space.usage
     await counted.wait_until_counted()
     return kv_types.Usage(
         revision=counted.revision,
         keys=counted.keys,
-        size_bytes=counted.size_bytes,
+        size_bytes=counted.total_bytes,
         quota_keys=counted.quota_keys,
         quota_bytes=counted.quota_bytes,
         server_prefixes=space.server_keys.templates.both,
         former_outboxes=space.server_keys.former,
+        history_prefixes=tuple(prefix.decode() for prefix in space.history.prefixes),
+        history_entries=space.history.index.entries,
+        history_bytes=space.history.index.size_bytes,
     )
 
 
@@ -342,10 +350,16 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     `Keyspace.commit`.
     """
     access = Access(ctx, caller)
+    registrations = [
+        access.key(item.key, arguments.encoding, writes=True)
+        for item in (*arguments.success, *arguments.failure)
+        if item.registration and item.lease
+    ]
     branches = transactions.Branches(
         tuple(_compare(access, compare, arguments.encoding) for compare in arguments.compare),
         tuple(_operation(access, item, arguments.encoding) for item in arguments.success),
         tuple(_operation(access, item, arguments.encoding) for item in arguments.failure),
+        author=history_recorder.Author(access.holder, registrations),
     )
     check(branches)
     await check_leases_and_deletes(access, branches)

@@ -100,7 +100,7 @@ class Shortcut:
             if (put.lease and not self._is_ordinary_lease(put.lease)) or (access := self._admit(_PUT)) is None:
                 return False
             access.rights.check_write(put.key)
-            if self._space.start_put(put, request and f"{access.holder}\0{request}", finish):
+            if self._space.start_put(put, request and f"{access.holder}\0{request}", finish, access.holder):
                 return True
         except errors.TiercastError:
             pass

@@ -71,7 +71,7 @@ async def take(ctx: context.RequestContext, caller: context.Caller, request: kv.
     deadline = ctx.clock.monotonic() + min(max(request.wait_s, 0.0), operations.WAIT_S)
     while True:
         arrived = ctx.component(senders.Senders).arrived
-        items, is_held = await _claim(ctx, access.space, wanted)
+        items, is_held = await _claim(ctx, access, wanted)
         if items:
             first, *following = map(key_access.to_api_item, items)
             return kv.Taken(item=first, id=_id(items[0]).decode(errors="replace"), following=tuple(following))
@@ -107,12 +107,12 @@ def _parse_request(access: operations.Access, request: kv.Take) -> _TakeRequest:
 
 
 async def _claim(
-    ctx: context.RequestContext, space: transactions.Keyspace, wanted: _TakeRequest
+    ctx: context.RequestContext, access: operations.Access, wanted: _TakeRequest
 ) -> tuple[Sequence[port.KeyValue], bool]:
     """Delete the processed entries, and move the lease's claim to the next ones. Return those entries, and whether
     another consumer holds an entry under the prefix.
     """
-    turns, failed = ctx.component(_RoundRobin), ctx.component(failures.Failures)
+    space, turns, failed = access.space, ctx.component(_RoundRobin), ctx.component(failures.Failures)
     while True:
         claims = {item.key.removeprefix(CLAIMS): item for item in (await space.store.scan(CLAIMS)).items}
         own = {outbox for outbox, claim in claims.items() if claim.lease == wanted.lease}
@@ -130,7 +130,8 @@ async def _claim(
             writes.append(commands.put(CLAIMS + outbox, b"", lease=wanted.lease))
             turns.count += 1
             turns.last[outbox] = turns.count
-        if not writes or (await space.commit(transactions.Branches(tuple(conditions), tuple(writes)))).succeeded:
+        branches = transactions.Branches(tuple(conditions), tuple(writes), author=access.author)
+        if not writes or (await space.commit(branches)).succeeded:
             failed.apply_committed(changes)
             return items, any(one.startswith(wanted.prefix) for one in foreign)
 

@@ -273,8 +273,8 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[
         silent = max(one.silent_s or 0.0 for one in store.members)
         yield metric_catalogue.value("store_silence_seconds", silent)
     if ctx.kv is not None:
-        yield metric_catalogue.value("kv_keys", ctx.kv.usage.keys)
+        yield metric_catalogue.value("kv_keys", ctx.kv.usage.total_keys)
         yield metric_catalogue.value("kv_quota_keys", ctx.kv.usage.quota_keys)
-        yield metric_catalogue.value("kv_size_bytes", ctx.kv.usage.size_bytes)
+        yield metric_catalogue.value("kv_size_bytes", ctx.kv.usage.total_bytes)
         yield metric_catalogue.value("kv_quota_bytes", ctx.kv.usage.quota_bytes)
     yield from limit_usage.metrics(limit_usage.measure_coordinator(ctx))

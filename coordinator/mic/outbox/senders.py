@@ -14,7 +14,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.config import upward_keys
 from coordinator.host import logs
-from coordinator.mic.keyspace import transactions
+from coordinator.mic.keyspace import history_recorder, transactions
 from coordinator.mic.outbox import former_prefixes
 from coordinator.mic.request import context
 from coordinator.propagation.outbox import arrivals, messages, receiving
@@ -150,7 +150,7 @@ class Senders:
                 record = msgspec.structs.replace(record, arrived=_add_arrivals(ctx, record, prefix, len(accepted)))
         if record != before or record.remaining != batch.remaining:
             record = msgspec.structs.replace(record, remaining=batch.remaining, received=ctx.clock.wall())
-            await self._write(ctx, member.server_id, record, puts)
+            await self._write(ctx, member, record, puts)
 
     async def _write_report(
         self, ctx: context.RequestContext, member: objects.Admission, batch: messages.Batch
@@ -173,20 +173,22 @@ class Senders:
         record = self.record(member)
         reports = {**record.reports, prefix: report.stamp}
         record = msgspec.structs.replace(record, reports=reports, reported=ctx.clock.wall())
-        await self._write(ctx, member.server_id, record, operations)
+        await self._write(ctx, member, record, operations)
 
     async def _write(
         self,
         ctx: context.RequestContext,
-        server: names.ServerId,
+        member: objects.Admission,
         record: Record,
         operations: Sequence[commands.Operation],
     ) -> None:
+        server = member.server_id
         space, key, revisions = _writable_keyspace(ctx), PREFIX + server.encode(), self._revisions
         assert revisions is not None
         branches = transactions.Branches(
             (commands.compare_mod(key, revisions.get(server, 0)),),
             (*operations, commands.put(key, msgspec.msgpack.encode(record))),
+            author=history_recorder.Author(f"server {member.name}"),
         )
         self._revisions = None  # unless the outcome is known, the records must be read again
         try:

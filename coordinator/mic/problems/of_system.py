@@ -114,10 +114,10 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
 
 
 def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, str, str, str]]:
-    if space.usage.keys > limit_usage.WARNING_RATIO * space.usage.quota_keys:
+    if space.usage.total_keys > limit_usage.WARNING_RATIO * space.usage.quota_keys:
         cause = f"the number of keys is above {limit_usage.WARNING_RATIO:.0%} of its limit of {space.usage.quota_keys}"
         yield "keys", problems.WARNING, "the key-value store has too many keys", cause, "tiercast kv usage"
-    if space.usage.size_bytes > limit_usage.WARNING_RATIO * space.usage.quota_bytes:
+    if space.usage.total_bytes > limit_usage.WARNING_RATIO * space.usage.quota_bytes:
         cause = f"the keys use more than {limit_usage.WARNING_RATIO:.0%} of their quota"
         yield "quota", problems.WARNING, "the key-value store is nearly full", cause, "tiercast kv usage"
 

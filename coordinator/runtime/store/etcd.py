@@ -11,7 +11,7 @@ import anyio
 
 from coordinator import errors, limits, names
 from coordinator.host import clock, disk, settings
-from coordinator.mic.state import consistency_check, keys
+from coordinator.mic.state import consistency_check, key_history, keys
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, engine, handover, inspect
 from coordinator.store import commands, membership, mvcc
@@ -70,7 +70,9 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
                     f"etcd already has a store under {self.used.address.prefix}",
                     hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
                 )
-            await store.replace_content(items, loaded.state.level, loaded.state.revision)
+            await store.replace_content(
+                key_history.with_explicit_revisions(items), loaded.state.level, loaded.state.revision
+            )
 
         self._run(act)
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
@@ -121,7 +123,7 @@ def replace_store(used: access.Access, cluster: names.ClusterId, state: mvcc.Sta
     """Replace the store in etcd with the keys in `state`. Return a note for the operator that says where the old
     keys remain, or an empty string if there was no store.
     """
-    items = tuple(item for _key, item in state.keys.pairs())
+    items = tuple(key_history.with_explicit_revisions(item for _key, item in state.keys.pairs()))
     before = run_with_store(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
 

@@ -1,0 +1,194 @@
+"""Handles the requests that read and purge the histories of users' keys, and performs the I/O for
+`keyspace.history_recorder`.
+"""
+
+import contextlib
+from typing import Final
+
+import anyio
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import kv
+from coordinator.host import logs
+from coordinator.mic.keyspace import history_index, history_recorder, key_access, transactions
+from coordinator.mic.kv import operations, replay
+from coordinator.mic.request import context
+from coordinator.mic.state import key_history, keys
+from coordinator.store import commands, port
+
+GATHER_S: Final = 0.1  # between small batches of writes, so that frequent changes share a transaction
+AGAIN_S: Final = 1.0
+CLEANUP_S: Final = 3600.0
+
+_LOG = logs.Log("mic")
+
+
+async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.ReadHistory) -> kv.History:
+    """Return one page of the history of a key or a prefix. Raises `NotAllowedError` if the caller may not read the
+    keys, `UsageError` for an invalid key or cursor, or any error of the store.
+    """
+    access = operations.Access(ctx, caller)
+    space, recorder = access.space, access.space.history
+    key = (access.prefix if request.prefix else access.key)(request.key, request.encoding, writes=False)
+    before = _parse_cursor(request.after)
+    item = await ctx.store.get(key)
+    await _catch_up(space, 0 if item is None or not key.startswith(keys.KV) else item.mod_revision)
+    limit = min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
+    selected = [one for one in recorder.index.slots if one.startswith(key)] if request.prefix else [key]
+    access.charge(len(selected))
+    slots = recorder.index.newest(selected, limit + 1, before)
+    page = _fitting(slots[:limit])
+    entries = [slot.entry for slot in page]
+    if not request.prefix and before is None and (only := recorder.current_entry(key)) is not None:
+        entries = [only]
+    return kv.History(
+        revision=space.usage.revision,
+        recorded=recorder.overlaps(key, commands.prefix_end(key) if request.prefix else b""),
+        mod_revision=0 if request.prefix else _mod_revision(recorder, key, item),
+        entries=tuple(_to_api_entry(entry, request.encoding) for entry in entries),
+        next=_format_cursor(page[-1]) if len(page) < len(slots) else "",
+    )
+
+
+async def _catch_up(space: transactions.Keyspace, revision: int = 0) -> None:
+    """Wait until the histories include every finished write, and the change of a key at `revision`."""
+    space.follow_document()
+    await space.usage.wait_until_counted()
+    try:
+        await space.usage.wait_for_revision(max(revision, space.history.written))
+    except TimeoutError:
+        raise errors.NoCoordinatorError(
+            "the coordinator is still reading the latest changes of keys", hint="try again shortly"
+        ) from None
+
+
+def _mod_revision(recorder: history_recorder.Recorder, key: bytes, item: port.KeyValue | None) -> int:
+    """Return a key's revision as of its newest entry, which may be newer than `item`."""
+    revision = 0 if item is None else item.mod_revision
+    if not key.startswith(recorder.prefixes) or (slots := recorder.index.slots.get(key)) is None:
+        return revision
+    return max(revision, slots[-1].revision) if slots[-1].type is key_history.Type.PUT else 0
+
+
+def _fitting(slots: list[history_index.Slot]) -> list[history_index.Slot]:
+    size_bytes = 0
+    for count, slot in enumerate(slots):
+        size_bytes += slot.size_bytes
+        if count and size_bytes > limits.KV_PAGE_BYTES:
+            return slots[:count]
+    return slots
+
+
+def _format_cursor(slot: history_index.Slot) -> str:
+    return f"{slot.revision}.{slot.step}.{slot.key.hex()}"
+
+
+def _parse_cursor(text: str) -> history_index.Slot | None:
+    if not text:
+        return None
+    try:
+        revision, step, key = text.split(".")
+        return history_index.Slot(int(revision), int(step), bytes.fromhex(key))
+    except ValueError:
+        raise errors.UsageError("invalid cursor in `after`", hint="pass `next` of the previous page") from None
+
+
+def _to_api_entry(entry: key_history.Entry, encoding: kv.Encoding) -> kv.HistoryEntry:
+    item = key_access.to_api_item(port.KeyValue(entry.key, entry.value or b"", 0, 0, 0), encoding=encoding)
+    return kv.HistoryEntry(
+        type=entry.type.value,
+        key=item.key,
+        value=item.value,
+        encoding=item.encoding,
+        revision=0 if entry.step else entry.revision,
+        time=None if entry.is_late else entry.time,
+        account=entry.account,
+        lease=entry.lease,
+    )
+
+
+async def purge(ctx: context.RequestContext, caller: context.Caller, request: kv.Purge) -> kv.Purged:
+    """Delete keys with their histories. The audit entry is written first, so that no purge lacks one. Raises the same
+    errors as `operations.txn`.
+    """
+    access = operations.Access(ctx, caller)
+    space, index = access.space, access.space.history.index
+    key = (access.prefix if request.prefix else access.key)(request.key, request.encoding, writes=True)
+    deletion = commands.delete_prefix(key) if request.prefix else commands.delete(key)
+    branches = transactions.Branches(success=(deletion,), author=history_recorder.Author(caller.name, is_purge=True))
+    await operations.check_leases_and_deletes(access, branches)
+    # Only its server may delete a reported key, but anybody who may write keys can then purge what remains.
+    is_left_by_server = not request.prefix and bool(space.server_keys.reporter(key)) and not space.usage.has(key)
+    if is_left_by_server:
+        branches = msgspec.structs.replace(branches, compare=(commands.compare_absent(key),))
+    else:
+        space.server_keys.check(branches.success)
+    await _catch_up(space)
+    name = key.decode(errors="backslashreplace")
+    async with ctx.write_lock:
+        detail = f"{'every key that starts with' if request.prefix else 'key'} {name}"
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
+    entries = sum(len(index.slots[one]) for one in index.keys_in([(deletion.key, deletion.end)]))
+    request_id = f"{caller.name}\0{request.request}" if request.request else ""
+    if not (result := await space.commit(branches, request_id, by_server=is_left_by_server)).succeeded:
+        raise errors.ConflictError("nothing was purged, because the server has reported the key again")
+    responses = result.responses or await replay.responses(ctx.store, branches.success, result.revision)
+    with contextlib.suppress(errors.TiercastError):  # the purge is committed, and any leader will complete it
+        await _catch_up(space, result.revision)
+        for _ in range(0, index.backlog, limits.KV_EVENTS_PER_TURN):
+            await _store_batch(ctx, space)
+    deleted = sum(response.count for response in responses if isinstance(response, port.Deleted))
+    return kv.Purged(revision=result.revision, deleted=deleted, entries=entries)
+
+
+# --- background work --------------------------------------------------------------------------------------------------
+
+
+class _Upkeep:
+    def __init__(self) -> None:
+        self.storing = anyio.Lock()
+        """Keeps the batches in order."""
+        self.next_cleanup = 0.0
+
+
+async def reconcile(ctx: context.RequestContext) -> float | None:
+    """Follow `keys.history` of the active document, and remove outdated histories."""
+    if (space := ctx.kv) is None:
+        return None
+    space.follow_document()
+    await space.usage.wait_until_counted()
+    if not space.history.prefixes and not space.history.index.entries:
+        return None
+    upkeep, now = ctx.component(_Upkeep), ctx.clock.monotonic()
+    if now >= upkeep.next_cleanup:
+        upkeep.next_cleanup = now + CLEANUP_S
+        space.history.remove_outdated(ctx.clock.wall())
+    return upkeep.next_cleanup - now
+
+
+async def store_continuously(ctx: context.RequestContext) -> None:
+    """Store the entries and removals that the recorder has decided, until cancelled."""
+    if (space := ctx.kv) is None:
+        return
+    index = space.history.index
+    while True:
+        if not index.backlog:
+            work = anyio.Event()
+            index.on_work = work.set
+            await work.wait()
+        try:
+            if ctx.is_writable:
+                await _store_batch(ctx, space)
+        except errors.TiercastError as problem:
+            _LOG.warning("could not update the history of keys yet", reason=problem.message)
+            await anyio.sleep(AGAIN_S)
+        if index.backlog < limits.KV_EVENTS_PER_TURN or not ctx.is_writable:
+            await anyio.sleep(GATHER_S)
+
+
+async def _store_batch(ctx: context.RequestContext, space: transactions.Keyspace) -> None:
+    async with ctx.component(_Upkeep).storing:
+        if batch := space.history.index.next_writes():
+            await space.commit(transactions.Branches(success=batch))
+            space.history.index.confirm(batch)

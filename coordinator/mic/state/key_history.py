@@ -1,0 +1,88 @@
+"""Defines the stored form of the history of users' keys. This module does no I/O.
+
+A record that is written in the same transaction as its change cannot contain the revision, which is not known yet. The
+revision of such a record is the `mod_revision` of its own store key.
+"""
+
+import enum
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from coordinator.mic.state import keys
+from coordinator.store import commands, port
+
+ENTRIES: Final = keys.KV_HISTORY + b"entries/"
+DELETIONS: Final = keys.KV_HISTORY + b"deletions/"
+VALUES: Final = keys.KV_HISTORY + b"values/"
+INLINE_BYTES: Final = 1024 * 1024  # a larger value has a store key of its own, so that no record is too large
+
+
+class Type(enum.StrEnum):
+    PUT = "put"
+    DELETE = "delete"
+    EXPIRE = "expire"
+    GAP = "gap"
+    """Changes may be missing at this place."""
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One change of a key."""
+
+    key: bytes
+    type: Type
+    time: float
+    account: str = ""
+    """Who has made the change, or an empty string if that is unknown."""
+    value: bytes | None = b""
+    """None if the value is stored under `value_key`."""
+    lease: int = 0
+    revision: int = 0
+    step: int = 0
+    """If above 0, the revision of the change is unknown, and the entry is this many places after `revision`."""
+    is_late: bool = False
+    """Whether `time` says only when the change was noticed."""
+
+
+class Deletion(msgspec.Struct, frozen=True, array_like=True):
+    """Says who has deleted ranges of keys. The record exists until each deleted key has its entry."""
+
+    ranges: tuple[port.KeyRange, ...]
+    """The end of a single key's range is empty."""
+    time: float
+    account: str
+    is_purge: bool = False
+    """Whether the histories of the keys are to be removed instead."""
+    revision: int = 0
+
+    def covers(self, key: bytes) -> bool:
+        return any(start <= key < end if end else key == start for start, end in self.ranges)
+
+
+ENTRY: Final = msgspec.msgpack.Decoder(Entry)
+DELETION: Final = msgspec.msgpack.Decoder(Deletion)
+encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def value_key(entry_key: bytes) -> bytes:
+    return VALUES + entry_key.removeprefix(ENTRIES)
+
+
+def entry_puts(store_key: bytes, entry: Entry) -> tuple[commands.Put, ...]:
+    """Return the operations that store an entry. The entry itself comes last."""
+    if entry.value is None or len(entry.value) <= INLINE_BYTES:
+        return (commands.Put(store_key, encode(entry)),)
+    without_value = msgspec.structs.replace(entry, value=None)
+    return commands.Put(value_key(store_key), entry.value), commands.Put(store_key, encode(without_value))
+
+
+def with_explicit_revisions(items: Iterable[port.KeyValue]) -> Iterator[port.KeyValue]:
+    """Yield a store's items for a copy in which every key gets a new revision, as in a restore into etcd."""
+    for item in items:
+        if not item.key.startswith((ENTRIES, DELETIONS)):
+            yield item
+            continue
+        record = ENTRY.decode(item.value) if item.key.startswith(ENTRIES) else DELETION.decode(item.value)
+        explicit = msgspec.structs.replace(record, revision=record.revision or item.mod_revision)
+        yield msgspec.structs.replace(item, value=encode(explicit))
