@@ -18,6 +18,7 @@ from tiercast.registrations import Registration
 from tiercast.shared import (
     ConflictError,
     Event,
+    HistoryEntry,
     Item,
     LocalWrite,
     NoCoordinatorError,
@@ -41,5 +42,5 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch",
+    "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch", "HistoryEntry",
 ]  # fmt: skip

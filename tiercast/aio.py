@@ -182,6 +182,7 @@ class Client:
 
     get = _method(operations.get)
     get_prefix = _method(operations.get_prefix)
+    history = _method(operations.history)
     put = _method(operations.put)
     delete = _method(operations.delete)
     txn = _method(operations.txn)

@@ -53,6 +53,12 @@ class Client:
         """Return all keys that start with a prefix, sorted by key. All keys are read at the same revision."""
         return runtimes.run(operations.get_prefix(self._api, prefix, revision=revision))
 
+    def history(self, key: str) -> tuple[kv.HistoryEntry, ...]:
+        """Return the last 20 changes of a key with their accounts and times, newest first. Raises `NotFoundError` if
+        the key has no history because `keys.history` in the document does not cover it.
+        """
+        return runtimes.run(operations.history(self._api, key))
+
     def put(self, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None) -> int:
         """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB.
 

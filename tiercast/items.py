@@ -21,6 +21,18 @@ class NamedItem(kv.Item, frozen=True, kw_only=True):
         return self.key
 
 
+class NamedEntry(kv.HistoryEntry, frozen=True, kw_only=True):
+    """An entry of a history whose `encoding` applies only to its value."""
+
+    @property
+    def name(self) -> str:
+        return self.key
+
+
+def entry_with_name(entry: kv.HistoryEntry) -> kv.HistoryEntry:
+    return NamedEntry(**msgspec.structs.asdict(entry) | {"key": entry.name}) if entry.encoding else entry
+
+
 def name_listing_keys(listing: _Listing) -> _Listing:
     """Return the result of a read with the names of its keys."""
     return msgspec.structs.replace(listing, items=tuple(map(with_name, listing.items)))

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import base, kv
 from coordinator.client import api_client, key_requests, service_requests, time_limits
 from coordinator.client.portable import runtimes
@@ -56,6 +56,14 @@ async def get(api: transport.Transport, key: str, *, revision: int = 0) -> kv.It
 
 async def get_prefix(api: transport.Transport, prefix: str, *, revision: int = 0) -> tuple[kv.Item, ...]:
     return (await _read(api, prefix, prefix=True, revision=revision)).items
+
+
+async def history(api: transport.Transport, key: str) -> tuple[kv.HistoryEntry, ...]:
+    transactions.check_key(key)
+    found = await key_requests.read_history(api.send, key, limits.KV_HISTORY_ENTRIES, prefix=False)
+    if not found.recorded and not found.entries:
+        raise key_requests.no_history_error(key, found)
+    return tuple(map(items.entry_with_name, found.entries))
 
 
 async def put(

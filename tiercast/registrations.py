@@ -7,9 +7,11 @@ import logging
 import threading
 from typing import Self
 
+import msgspec
+
 from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.client import key_requests
+from coordinator.apitypes import kv, unsupported
+from coordinator.client import api_client, key_requests
 from coordinator.client.portable import runtimes
 from tiercast import leases, transactions, transport
 
@@ -65,8 +67,7 @@ class Registration:
             if ended.is_set():
                 await lease.end(api.runtime)
                 return
-            operations = (transactions.Put(self.key, self._value, lease.id), transactions.Get(self.key))
-            answer = await api.submit(f"{key_requests.KV}/txn", transactions.request((), operations, ()))
+            answer = await self._write(api, lease.id)
         except BaseException:
             # The key may have moved although the response was lost, so a revocation would delete it.
             if self._lease is None:
@@ -76,6 +77,21 @@ class Registration:
             for item in response.items:
                 lease.guard(self.key, item.create_revision)
         self._lease = lease
+
+    async def _write(self, api: transport.Transport, lease: int) -> api_client.Answer:
+        """Write and read the key. The put is marked, so that it starts no history."""
+        path, operations = (
+            f"{key_requests.KV}/txn",
+            (transactions.Put(self.key, self._value, lease), transactions.Get(self.key)),
+        )
+        plain = transactions.request((), operations, ())
+        marked = (msgspec.structs.replace(plain.success[0], registration=True), *plain.success[1:])
+        try:
+            return await api.submit(path, msgspec.structs.replace(plain, success=marked))
+        except errors.UsageError as error:
+            if unsupported.parse_error_detail(error.message) is None:
+                raise
+        return await api.submit(path, plain)  # a system before 0.8.0 knows neither the mark nor histories
 
     def _maintain(self, ended: threading.Event) -> None:
         api, last_error = self._api.on(runtimes.BLOCKING).once(self._ttl_s), ""

@@ -134,6 +134,41 @@ def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
         return {**wanted, "key": to_base64(prefix), "after": to_base64(after), "encoding": "base64"}
 
 
+async def read_history(send: Send, key: str, limit: int, *, prefix: bool) -> kv.History:
+    """Read at most `limit` changes of a key or prefix, newest first, in as many pages as they need."""
+    found = (await send(get("history", {"key": key, "prefix": prefix, "limit": limit}))).as_(kv.History)
+    while found.next and len(found.entries) < limit:
+        query = {"key": key, "prefix": prefix, "limit": limit - len(found.entries), "after": found.next}
+        page = (await send(get("history", query))).as_(kv.History)
+        found = msgspec.structs.replace(found, entries=found.entries + page.entries, next=page.next)
+    return found
+
+
+def read_history_blocking(client: api_client.Client, key: str, limit: int, *, prefix: bool) -> kv.History:
+    return runtimes.run(read_history(_blocking_sender(client), key, limit, prefix=prefix))
+
+
+def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
+    """Return the error that explains why a key has no history, or why its changes are no longer recorded."""
+    name = wording.escape_line_breaks(key or key_names.ROOT)
+    if not found.recorded:
+        prefix = name[: name.rfind("/") + 1] or name
+        return errors.NotFoundError(
+            f"changes of {name} are {'no longer' if found.entries else 'not'} recorded",
+            hint=key_names.leading_slash_hint(key)
+            or f"add `keys: {{history: [{prefix}]}}` to the document, and run `tiercast apply`",
+        )
+    if found.mod_revision:
+        return errors.NotFoundError(
+            f"{name} has no history",
+            hint="it belongs to a lock, an election or a service registration, or has had a lease since before its "
+            "prefix was listed",
+        )
+    return errors.NotFoundError(
+        f"{name} does not exist and has no history", hint="to list recent changes, run `tiercast kv history --prefix`"
+    )
+
+
 def watch_query(key: str, revision: int, *, prefix: bool, previous: bool) -> dict[str, object]:
     """Return the parameters of a watch. An older system would reject `previous` even if it is false."""
     return {"key": key, "prefix": prefix, "revision": revision} | ({"previous": True} if previous else {})
@@ -225,8 +260,8 @@ def contender_limit(lock: str, item: kv.Item) -> int:
 
 def _lock_of(item: kv.Item) -> str:
     """Return the prefix of the queue in which a key stands for a client, or an empty string for an ordinary key."""
-    parent, _, last = item.name.rpartition("/")
-    return key_names.absolute(f"{parent}/") if item.lease and last in {f"{item.lease:x}", str(item.lease)} else ""
+    is_queued = key_names.is_named_after_lease(item.name, item.lease)
+    return key_names.absolute(f"{item.name.rpartition('/')[0]}/") if is_queued else ""
 
 
 def is_contender(lock: str, item: kv.Item) -> bool:
@@ -344,6 +379,6 @@ def to_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def key_bytes(item: kv.Item) -> bytes:
+def key_bytes(item: kv.Pair) -> bytes:
     """Return the key of an API item as bytes, decoding it from base64 if necessary."""
     return base64.b64decode(item.key) if item.encoding == "base64" else item.key.encode()

@@ -29,11 +29,21 @@ from coordinator.support import decoding, key_names, redaction, wording
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
+_REMAINING_COPIES = """\
+copies of the purged values may remain:
+  - in backups and snapshots, and in files that `kv export` or `kv render` has written
+  - in the store's recent revisions, which `kv get --rev` reads until the store compacts them
+  - in the store's files on disk, until they are rewritten
+  - on offline servers until they reconnect, if a key is published
+  - in the programs that have read or watched a key
+if a value was a password or another secret, change it now"""
 _OTHER_COMMANDS = {
     "lock": f"{__package__}.kv_lock:lock",
     "render": f"{__package__}.kv_render:render",
     "export": f"{__package__}.kv_copy:export",
     "import": f"{__package__}.kv_copy:import_",
+    "history": f"{__package__}.kv_history:history",
+    "revert": f"{__package__}.kv_history:revert",
     "send": f"{__package__}.kv_outbox:send",
     "take": f"{__package__}.kv_outbox:take",
 }
@@ -226,15 +236,18 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
 @kv.command("del")
 @click.argument("key", default="")
 @_PREFIX
+@click.option("--purge", is_flag=True, help="Remove the history too, for example of a password stored by mistake.")
 @kv_published.local_write_options
 @kv_published.wait_options
 @options.yes
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
-def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: float | None, yes: bool) -> int:
+def delete(  # noqa: PLR0913 one for each option
+    key: str, form: str, *, prefix: bool, socket: str | None, wait_s: float | None, yes: bool, purge: bool = False
+) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
-    --wait requires --local.
+    A purge cannot be undone, and is recorded in the audit log. --wait requires --local.
     """
     console = session.current()
     if not key and not prefix:
@@ -244,16 +257,32 @@ def delete(key: str, form: str, *, prefix: bool, socket: str | None, wait_s: flo
     if socket is not None:
         if prefix:
             raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")
+        if purge:
+            raise errors.UsageError("--purge cannot be used with --local")
         return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
     if wait_s is not None:
         raise errors.UsageError("--wait requires --local")
-    if prefix and not yes and not console.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
+    question = f"delete every key that starts with {key or '/kv/'}{', with its history' if purge else ''}?"
+    if prefix and not yes and not console.confirmed(question):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
+    if purge:
+        return _purge(console, key, form, prefix=prefix)
     answer = kv_requests.post(console, "delete", {"key": key, "prefix": prefix})
     done = answer.as_(apitypes_kv.Done)
     count = sum(item.deleted for item in done.responses)
     console.say(printing.format_structured(form, answer.body) or str(count))
+    return exits.Exit.OK
+
+
+def _purge(console: session.Session, key: str, form: str, *, prefix: bool) -> int:
+    """Delete keys with their histories, and say which copies may remain."""
+    answer = kv_requests.post(console, "purge", {"key": key, "prefix": prefix})
+    purged = answer.as_(apitypes_kv.Purged)
+    entries = wording.count(purged.entries, "history entry", "history entries")
+    summary = f"removed {wording.count(purged.deleted, 'key')} and {entries}"
+    console.say(printing.format_structured(form, answer.body) or summary)
+    console.message(_REMAINING_COPIES)
     return exits.Exit.OK
 
 
@@ -435,6 +464,11 @@ def usage(form: str) -> int:
         f"{used.keys} of {used.quota_keys} keys, {printing.format_size(used.size_bytes)} of "
         f"{printing.format_size(used.quota_bytes)}, revision {used.revision}"
     )
+    if used.history_prefixes or used.history_entries:
+        summary += (
+            f"\nhistory: {printing.format_size(used.history_bytes)} of that size, and "
+            f"{wording.count(used.history_entries, 'entry', 'entries')} that count as further keys"
+        )
     console.say(printing.format_structured(form, answer.body) or summary)
     return exits.Exit.OK
 

@@ -33,13 +33,16 @@ def print_table(console: session.Session, pages: Pages) -> None:
     console.say_coloured(printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows))
 
 
-def _row(item: kv.Item) -> tuple[str, ...]:
-    data = item.data
+def format_value(data: bytes) -> str:
+    """Format a value for a table."""
     value = data.decode("utf-8", "backslashreplace")
-    cut = value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
+    return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
+
+
+def _row(item: kv.Item) -> tuple[str, ...]:
     return (
         wording.escape_line_breaks(item.name),
-        cut,
+        format_value(item.data),
         str(item.mod_revision),
         str(item.version),
         str(item.lease or ""),
