@@ -181,6 +181,41 @@ print(tiercast.Client()._api.call(api_client.Ask(path="/api/admin/v1/kv/endpoint
 """
 
 
+WRITES_WITH_BOTH_CLIENTS = """
+import asyncio, tiercast, tiercast.aio
+client = tiercast.Client()
+for value in ("1", "2", b"\\xff"):  # the later puts take the shortcut of the direct connection
+    client.put("flags/checkout", value)
+with client.lock("jobs/lock"), client.semaphore("jobs/pool", 2), client.register("jobs/service", ""):
+    pass
+entries = asyncio.run(tiercast.aio.Client(client).history("flags/checkout"))
+assert entries == client.history("flags/checkout")
+print([(entry.key, entry.account, entry.data) for entry in entries])
+"""
+
+
+@pytest.mark.etcd
+def test_a_wrong_flag_is_traced_to_its_author_and_undone(user):
+    variables = exported(user.start()[1]) | user.environment
+
+    def run(*words):
+        done = user.run(*words)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    written = [("/kv/flags/checkout", "dev", value) for value in (b"\xff", b"2", b"1")]
+    assert run("python", "-c", WRITES_WITH_BOTH_CLIENTS) == f"{written}\n"
+    for words in (("put", "flags/checkout", "on"), ("del", "--prefix", "flags/"), ("lock", "jobs/lock", "true")):
+        subprocess.run(["etcdctl", *words], env=variables, check=True, capture_output=True)
+    run("kv", "revert", "flags/checkout")
+    rows = [line.split()[3:] for line in run("kv", "history", "--prefix").splitlines()[1:]]
+    values = ("on", "(deleted)", "on", "\\xff", "2", "1")
+    assert rows == [["dev", "/kv/flags/checkout", value] for value in values]
+    assert run("kv", "del", "flags/checkout", "--purge") == "removed 1 key and 6 history entries\n"
+    (user.root / "system.yaml").write_text(run("show", "active", "--document"))
+    assert run("plan", "system.yaml").startswith("unchanged")
+
+
 def test_a_directory_with_other_content_is_rejected_and_left_alone(user):
     (user.root / "data" / "identity").mkdir(parents=True)
     assert user.run("dev", "--dir", "data").returncode == 10

@@ -4,6 +4,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, initial_document, model
+from coordinator.support import key_names
 
 SERVER, ADDRESS = names.ServerName("dev"), "127.0.0.1"
 SITE, DOMAIN = names.SiteName(initial_document.SITE), initial_document.DOMAIN
@@ -19,9 +20,10 @@ class Ports(msgspec.Struct, frozen=True):
 
 
 def initial(ports: Ports) -> model.Document:
-    """Return the first revision of a new development server."""
+    """Return the first revision of a new development server, which keeps the history of all keys."""
     basic = initial_document.basic_document(server=SERVER, address=ADDRESS, site=SITE, master_domain=DOMAIN, fqdn=FQDN)
-    return with_ports(basic, ports)
+    keys = model.Keys(history=(key_names.ROOT,))
+    return with_ports(msgspec.structs.replace(basic, schema=model.SOURCE_SCHEMA, keys=keys), ports)
 
 
 def ports_of(document: model.Document) -> Ports:
