@@ -553,6 +553,8 @@ class RoleView(msgspec.Struct, frozen=True):
     """Whether the server has rejected the role's parameters. If so, `health` is `failed`."""
     failed_run: job_messages.Run | msgspec.UnsetType = msgspec.UNSET
     """If the role is a job whose last finished run did not succeed, that run."""
+    restart_order: str | msgspec.UnsetType = msgspec.UNSET
+    """Identifies the last `tiercast restart` of the role that the running server agent has carried out."""
 
 
 class NodeView(msgspec.Struct, frozen=True):

@@ -105,14 +105,17 @@ class Router:
                         request.link, request.id, self.decode_request(operations.ACTIVITY, data)
                     )
                 ]
-            role = data.decode(errors="replace") if is_local else self.decode_request(operations.RESTART, data).role
+            order = None if is_local else self.decode_request(operations.RESTART, data)
         except errors.TiercastError as refused:
             return self.respond(request, refused.code)
+        role = data.decode(errors="replace") if order is None else order.role
         worker = next((worker for worker in self._workers.nodes.values() if role in worker.roles), None)
         if worker is not None and worker.link is None and worker.dormancy.stand_in is not None:
             return [events.WakeDormantWorker(worker.name), *self.respond(request)]
         if worker is None or worker.link is None or worker.is_being_replaced:
             return self.respond(request, requests.NO_NODE)
+        if order is not None:
+            worker.restart_orders[role] = f"{order.number.generation}.{order.number.term}.{order.number.count}"
         is_outdated = worker.adopted and node_refresh.is_outdated(worker)
         if is_outdated and worker.planned and replacement.can_substitute_for_restart(worker.planned):
             return [events.ReplaceNode(worker.name), *self.respond(request)]

@@ -132,6 +132,8 @@ class RollingRestart:
         self._failed_since: dict[str, float] = {}
         self._draining_s: dict[str, float] = {}
         self._last_state: dict[str, str] = {}
+        self._unconfirmed: dict[str, object] = {}
+        """The roles whose confirmation was lost, each with the restart that its server had reported before."""
 
     def run(self, targets: Sequence[fleet.Target], at_once: int) -> exits.Exit:
         """Restart the targets in batches, and return the exit code of the first batch that does not succeed."""
@@ -171,7 +173,8 @@ class RollingRestart:
 
         The role's state is requested first, to test the connection between the coordinator and the server. The
         connection may have failed without the coordinator noticing yet, and a restart sent over a failed connection
-        would have an unknown outcome.
+        would have an unknown outcome. The confirmation is also lost if it has to pass through the restarting role, such
+        as a site's only relay. `_check` then learns the outcome from the role's state.
         """
         view = fleet.describe_role(self._client, target.role)
         if view.server != target.server:
@@ -187,7 +190,9 @@ class RollingRestart:
         except errors.TiercastError as error:
             if fleet.server_is_unreachable(error):
                 return False
-            raise
+            if api_client.code_of(error) != errors.UnknownOutcomeError.code:
+                raise
+            self._unconfirmed[target.role] = view.state and view.state.restart_order
         self._console.progress(f"{target.role} on {target.server}: restarting")
         return True
 
@@ -219,6 +224,11 @@ class RollingRestart:
         view = responses[0] if responses else None
         state = _state(view) if view is not None else problem
         subject, elapsed = f"{target.role} on {target.server}", durations.format_duration(elapsed_s)
+        order = view and view.state and (view.state.restart_order or "")
+        if order is not None and target.role in self._unconfirmed and order in {"", self._unconfirmed.pop(target.role)}:
+            self._console.message(f"error: {target.role}: {target.server} did not confirm the restart of {target.role}")
+            self._console.message(f"  hint: {_describe_command_hint(target)}")
+            return exits.Exit.TIMED_OUT
         if state == "ready":
             self._console.say(f"{subject}: ready after {elapsed}")
             return exits.Exit.OK

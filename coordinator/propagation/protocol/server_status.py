@@ -16,6 +16,8 @@ class RoleStatus(msgspec.Struct, frozen=True):
     refused: bool = False
     identity: str = ""
     """The name of the role's state directory, if the role has been renamed."""
+    restart_order: str = ""
+    """Identifies the last `tiercast restart` of the role that the running server agent has carried out."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):

@@ -64,6 +64,7 @@ def node_status(item: node.Node) -> server_status.NodeStatus:
                 detail,
                 refused,
                 "" if role.identity == role.name else role.identity,
+                item.restart_orders.get(role.name, ""),
             )
         )
     roles += [

@@ -19,7 +19,7 @@ _POLICY = machine.Policy(stop_timeout_s=limits.NODE_STOP_TIMEOUT_S)
 class Node:
     """The state of one worker process."""
 
-    def __init__(self, name: names.NodeName) -> None:
+    def __init__(self, name: names.NodeName) -> None:  # noqa: PLR0915 one statement for each attribute
         self.name = name
         self.process = machine.Machine(_POLICY)
         self.planned: topology.Node | None = None
@@ -48,6 +48,8 @@ class Node:
         self.silent = ""
         """Why the process was killed as unresponsive. Cleared when it responds again."""
         self.restarts = 0
+        self.restart_orders: dict[str, str] = {}
+        """For each role, the number of the coordinator's last order to restart it that was passed to the process."""
         self.is_recovering = False
         """Whether the process has crashed, and its roles have not all been ready since."""
         self.adopted = False

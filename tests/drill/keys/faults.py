@@ -15,7 +15,6 @@ from tests.support import outage_system
 
 CUT_S = (3.0, 11.0)
 WEB_PORT = 8443
-UNCONFIRMED = 6  # the exit code
 
 
 def _active_server(system):
@@ -37,9 +36,8 @@ def _kill(system, process):
 
 
 def restart(kind, system, rng):
-    """A restart may stay unconfirmed, because the confirmation can depend on the restarted role."""
     role, _server = _choose(system, rng, kind)
-    system.wait(lambda: system.world.run("restart", role).code in {0, UNCONFIRMED}, f"a restart of {role}")
+    system.wait(lambda: system.world.run("restart", role).code == 0, f"a restart of {role}")
 
 
 def restart_server(system, _rng):

@@ -106,6 +106,19 @@ def test_a_restart_waits_for_each_role_and_then_takes_the_next(cli: terminal.Ter
     assert verbs == [*[Verb.ROLE] * 3, Verb.RESTART, *[Verb.ROLE] * 3, Verb.RESTART, Verb.ROLE]
 
 
+@pytest.mark.parametrize(("order", "code"), [("1.1.9", 0), ("1.1.4", 6), (msgspec.UNSET, 6)])
+def test_a_restart_without_a_confirmation_succeeds_only_if_the_server_reports_it(cli, order, code) -> None:
+    def with_order(number):
+        view = described("ic1", "healthy")
+        return msgspec.structs.replace(view, state=msgspec.structs.replace(view.state, restart_order=number))
+
+    away = msgspec.structs.replace(with_order(""), state=None, reason="n1 is offline")
+    cli.system.answers[Verb.ROLE] = [with_order("1.1.4"), with_order("1.1.4"), away, with_order(order)]
+    cli.system.answers[Verb.RESTART] = errors.UnknownOutcomeError("n1 did not confirm the restart of ic1")
+    assert cli.run("restart", "ic1").exit == code
+    assert [verb for verb, _ in cli.system.requests].count(Verb.RESTART) == 1
+
+
 def test_a_role_that_does_not_come_back_is_the_last_one(cli: terminal.Terminal) -> None:
     healthy = [described(name, "healthy") for name in ("web1", "web2", "web3")]
     cli.system.answers[Verb.ROLE] = [*healthy, described("web1", "failed", detail="exited with status 1")]
