@@ -87,17 +87,18 @@ async def _request_worker_refresh(
     )
     servers = worker_refresh.roles_in_outdated_workers(ctx, refresh)
     change = msgspec.structs.replace(change, options=stages.options_of(arguments), message=arguments.message)
+    outdated = worker_refresh.roles_in_outdated_workers(ctx, refresh, with_waiting=True)
     applied = await submit.submit(ctx, caller, await worker_refresh.build_change(ctx, change, refresh, servers))
     later = [
         one.server
         for one in _server_releases(ctx, version)
-        if one.server not in servers
+        if servers.get(names.ServerName(one.server)) != outdated.get(names.ServerName(one.server), ())
         and one.state != upgrades.NOT_ENROLLED
         and (one.old_workers or one.version != version)
     ]
     warning = (
-        f"the worker processes of {wording.listing(later)} are replaced later, once these servers run Tiercast "
-        f"{version} and wait for no other change"
+        f"some worker processes of {wording.listing(later)} are replaced later, once these servers run Tiercast "
+        f"{version} and their applications wait for no other change"
     )
     return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if later else applied
 

@@ -3,7 +3,7 @@
 A request is stored in the document (`release_labels.WorkerRefreshRequest`). A change then labels the servers that have
 outdated worker processes, which counts as a restart of their programs. An older agent would pass that change without a
 restart, so a server is labelled only after it has been upgraded. The coordinator therefore submits a further change
-when a server upgrades later, for example because its site was offline. Each request labels a server at most once.
+when a server upgrades later, for example because its site was offline. Each request labels a role at most once.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ from coordinator.apitypes import base, stages
 from coordinator.config import applications, model, release_labels, rollout_settings, topology
 from coordinator.host import logs
 from coordinator.mic.config import document_source, secret_pins
-from coordinator.mic.request import context
+from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import submit
 from coordinator.mic.rollout.rules import policy
@@ -34,13 +34,16 @@ _LOG = logs.Log("mic")
 class _Progress:
     def __init__(self) -> None:
         self.due: float | None = None
-        self.submitted: set[tuple[str, names.ServerName]] = set()
-        """The request and the server of each automatic change, which is not repeated if an operator aborts it."""
+        self.submitted: set[tuple[str, names.ServerName, names.RoleName]] = set()
+        """The request, server and role of each automatic change, which is not repeated if an operator aborts it."""
 
 
-def roles_in_outdated_workers(ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest) -> Due:
-    """Return the programs and jobs in outdated worker processes, for each upgraded server that the request has not
-    labelled. A server that waits to start another change is left out, because that change must keep its own window.
+def roles_in_outdated_workers(
+    ctx: context.RequestContext, refresh: release_labels.WorkerRefreshRequest, *, with_waiting: bool = False
+) -> Due:
+    """Return the programs and jobs in outdated worker processes that the request has not labelled, for each upgraded
+    server. A role whose application must first start another change is left out unless `with_waiting` is set, because
+    that change must keep its own stages and window.
     """
     view, servers, due = ctx.convergence, ctx.state.document.servers, {}
     for server, entry in view.targets.items():
@@ -49,15 +52,23 @@ def roles_in_outdated_workers(ctx: context.RequestContext, refresh: release_labe
             continue
         outdated = {worker.node for worker in ack.workers}
         nodes = (node for node in topology.nodes(ctx.state.expanded, entry.name) if node.name in outdated)
-        roles = [role.name for node in nodes for role in node.roles if role.type not in model.CORE_TYPES]
-        if (
-            roles
-            and not servers[entry.name].labels.get(model.REFRESH_LABEL, "").startswith(f"{refresh.id} ")
-            and by_application.ack_for_applications(ack, (applications.DEFAULT,)).code != messages.UPGRADE_PENDING
-            and pending.restart_of(ctx, server) is None
-        ):
+        roles = [
+            role.name
+            for node in nodes
+            for role in node.roles
+            if role.type not in model.CORE_TYPES
+            and role.refresh != refresh.id
+            and (with_waiting or not _has_earlier_change(ctx, server, role.name))
+        ]
+        if roles and by_application.ack_for_applications(ack, (applications.DEFAULT,)).code != messages.UPGRADE_PENDING:
             due[entry.name] = roles
     return due
+
+
+def _has_earlier_change(ctx: context.RequestContext, server: names.ServerId, role: names.RoleName) -> bool:
+    own = tracks.context_for_track(ctx, applications.of_role(ctx.state.document, role))
+    record = own.state.latest_rollout.in_progress
+    return pending.restart_of(own, server) is not None or not (record is None or record.is_replaceable)
 
 
 async def build_change(
@@ -71,10 +82,10 @@ async def build_change(
     """
     revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
     releases = release_labels.of_document(active.document)
-    refreshed = {
-        **releases.refreshed,
-        **{name: " ".join((refresh.id, *roles)) for name, roles in servers.items()},
-    }
+    refreshed = dict(releases.refreshed)
+    for name, roles in servers.items():
+        label = refreshed.get(name, "")
+        refreshed[name] = " ".join((label if label.startswith(f"{refresh.id} ") else refresh.id, *roles))
     labelled = release_labels.with_releases(active.document, releases._replace(refresh=refresh, refreshed=refreshed))
     sections = (
         rollout_settings.of_document(labelled),
@@ -93,16 +104,18 @@ async def build_change(
 
 
 async def reconcile(ctx: context.RequestContext) -> float:
-    """Submit a change for the servers that have become due since the request. A rollout in its stages goes first."""
+    """Submit a change for the roles that have become due since the request. A rollout of the platform goes first."""
     progress, refresh = ctx.component(_Progress), release_labels.requested_refresh(ctx.state.document)
     if refresh is None or not ctx.settled:
         return CHECK_S
     servers = {
-        name: roles
+        name: new
         for name, roles in roles_in_outdated_workers(ctx, refresh).items()
-        if (refresh.id, name) not in progress.submitted
+        if (new := [role for role in roles if (refresh.id, name, role) not in progress.submitted])
     }
-    rollouts = (latest.in_progress for latest in ctx.state.tracks.values())
+    rollouts = (
+        one.in_progress for name, one in ctx.state.tracks.items() if name in {tracks.JOINT, applications.DEFAULT}
+    )
     if not servers or not all(record is None or record.is_replaceable for record in rollouts):
         progress.due = None
     elif progress.due is None:
@@ -116,5 +129,5 @@ async def reconcile(ctx: context.RequestContext) -> float:
         except errors.TiercastError as error:
             _LOG.warning("cannot replace the outdated worker processes yet", reason=error.message)
         else:
-            progress.submitted.update((refresh.id, server) for server in servers)
+            progress.submitted.update((refresh.id, name, role) for name, roles in servers.items() for role in roles)
     return CHECK_S
