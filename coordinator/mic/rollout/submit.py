@@ -511,7 +511,13 @@ async def _document_from_history(
             change = change if change.source.revision else await _with_default_rollback_target(ctx, change)
             message = change.message or f"rollback of {change.application} to revision {change.source.revision}"
             change = msgspec.structs.replace(change, message=message)
-        return change, await routing.with_section(ctx, caller, change.application, change.source)
+        try:
+            return change, await routing.with_section(ctx, caller, change.application, change.source)
+        except document_source.InvalidError as error:
+            revision = change.source.revision
+            if revision and (hint := await routing.moved_template_hint(ctx, change.application, revision)):
+                error.findings = (msgspec.structs.replace(error.findings[0], hint=hint), *error.findings[1:])
+            raise
     revision = change.source.revision or rollout_history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")

@@ -656,3 +656,16 @@ async def with_section(
     path = () if _SHARED in ignored else ("applications", min(ignored))
     warning = await composition.locate_finding(findings.Finding("S01", "warning", ("schema",), message), given, path)
     return msgspec.structs.replace(result, warnings=(*result.warnings, warning))
+
+
+async def moved_template_hint(ctx: context.RequestContext, application: str, revision: int) -> str:
+    """Say how to get an application's old version back, if one of its templates has moved since a revision."""
+    moved = application_changes.reassigned_templates(
+        await ctx.document(revision) or ctx.state.document, ctx.state.document
+    )
+    moves = [f"{name} has moved from {old} to {new}" for name, (old, new) in moved.items() if application in {old, new}]
+    return wording.listing(moves) and (
+        f"since revision {revision}, the template {wording.listing(moves)}; copy the old values from `tiercast show "
+        f"{revision} --document` into the current section and apply it, or ask an administrator to restore all "
+        f"applications with `tiercast rollback --to {revision}`"
+    )

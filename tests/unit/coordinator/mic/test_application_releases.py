@@ -1,6 +1,7 @@
 """Each application has its own releases, and nothing done to one restarts, delays, reverts or unpauses another."""
 
 import pytest
+import yaml
 
 from coordinator import names
 from coordinator.apitypes import base, compatibility, secrets, stages
@@ -387,3 +388,21 @@ async def test_opening_or_closing_a_branch_does_not_supersede_the_release_of_a_t
     assert (view["version"][1], view["state"] in {"reached", "converged"}) == (revision, True)
     await teams.change(source("1", "3"), 0, application="signs")
     assert (await teams.answer(Verb.ROLLOUT, request))["state"] == "superseded"
+
+
+@pytest.mark.parametrize("application", PROGRAMS)
+async def test_a_rollback_to_before_the_move_of_a_template_names_the_way_to_the_old_version(application):
+    teams = await two_teams.Teams().open(source())
+    revision, document = teams.ctx.state.version.revision, yaml.safe_load(source("1", "2"))
+    shop, signs = (document["applications"][name] for name in PROGRAMS)
+    for key in ("templates", "variables"):
+        signs[key] |= shop.pop(key)
+    shop["templates"] = {"till": {"type": "process", "params": {"command": ["till"]}}}
+    await teams.change(yaml.safe_dump(document))
+    code, problem = await teams.ask(Verb.ROLLBACK, base.Rollback(application=application, to=revision))
+    hint = problem["findings"][0]["hint"]
+    assert (code, "shop has moved from shop to signs" in hint) == ("invalid", True)
+    assert f"`tiercast rollback --to {revision}`" in hint
+    await teams.answer(Verb.ROLLBACK, base.Rollback(to=revision))
+    await teams.run(6)
+    assert teams.versions("signs") == "1 1"
