@@ -6,7 +6,7 @@ The real implementations are in `coordinator.host` and `nodeagent.supervision.la
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -56,6 +56,35 @@ class Disk(Protocol):
 
     def names(self, prefix: str = "") -> Sequence[str]:
         """Return the sorted names of the files below `prefix`."""
+        ...
+
+
+class InPlaceFile(Protocol):
+    """An open file whose bytes can be overwritten. System errors are raised as `OSError`."""
+
+    def is_current(self) -> bool:
+        """Return whether the file may still be overwritten. If not, the caller must replace it with `Disk.write`."""
+        ...
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Overwrite a part of the file. Until the next `sync`, a power cut may leave anything in that part."""
+        ...
+
+    def sync(self) -> None:
+        """Make all earlier writes durable."""
+        ...
+
+
+@runtime_checkable
+class InPlaceDisk(Disk, Protocol):
+    """A disk on which some files can also be overwritten in place."""
+
+    def allows_in_place(self, name: str) -> bool:
+        """Return whether this process has declared that it overwrites the file."""
+        ...
+
+    def open_in_place(self, name: str) -> InPlaceFile | None:
+        """Open an existing file, or return None if it cannot be opened for writing."""
         ...
 
 

@@ -426,7 +426,7 @@ class Driver:
         self.act(self._machine.drained(connection.id, self._now()))
 
     def _store(self, output: events.Store) -> None:
-        """Store a batch of signed objects and documents durably. The call blocks the event loop for two fsyncs,
+        """Store a batch of signed objects and documents durably. The call blocks the event loop until the sync,
         because the state machine's later outputs must wait until the batch is durable.
         """
         stored = events.StoreResult(output.ticket)

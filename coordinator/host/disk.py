@@ -1,8 +1,8 @@
 """Stores small files under one root directory, and replaces each file atomically and durably. Implements
-`effects.Disk`.
+`effects.InPlaceDisk`.
 
 Directories have mode 0700 and files have mode 0600. A name is resolved one directory descriptor at a time without
-following symbolic links, so no name can escape the root. `file_pair` writes the files that are replaced often.
+following symbolic links, so no name can escape the root.
 
 Invariants:
 
@@ -20,7 +20,7 @@ import pathlib
 import stat
 from collections.abc import Collection, Iterator, Sequence
 
-from coordinator.host import file_pair, safe_files
+from coordinator.host import in_place_file, safe_files
 
 _TEMPORARY_SUFFIX = ".tmp~"
 
@@ -31,12 +31,10 @@ class DirectoryDisk:
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
         """Open the directory `root`.
 
-        `often` lists files that are replaced frequently and contain no secrets. For speed, each write of such a
-        file reuses the file that held the previous version. Another process may therefore read a partly overwritten
-        file, and must repeat the read until it gets the same content twice.
+        `often` lists the files that this process may overwrite in place. Another process may read such a file while it
+        is partly overwritten, and must repeat the read until it gets the same content twice.
         """
         self._often = frozenset(often)
-        self._pairs: dict[str, file_pair.FilePair] = {}
         self.root = pathlib.Path(root)
         _make_directories(self.root)
 
@@ -53,38 +51,28 @@ class DirectoryDisk:
 
     def write(self, name: str, data: bytes) -> None:
         """Replace the file atomically: write and fsync a temporary file, rename it, and fsync the directory."""
-        if self._pairs and self._try_write_by_exchange(name, data):
-            return
         *folders, last = _safe_path_parts(name)
         temporary = last + _TEMPORARY_SUFFIX
         with self._directory(folders, create=True) as directory:
             try:
                 _write_durably(directory, temporary, data)
-                if name not in self._often or not file_pair.swap_file_names(directory, temporary, last):
-                    os.replace(temporary, last, src_dir_fd=directory, dst_dir_fd=directory)
+                os.replace(temporary, last, src_dir_fd=directory, dst_dir_fd=directory)
             except OSError:
                 _remove_temporary(directory, last)
                 raise
             os.fsync(directory)
-            if name in self._often:
-                with contextlib.suppress(OSError):  # there is no former version yet
-                    self._pairs[name] = file_pair.FilePair(directory, self.root / name, temporary)
 
-    def _try_write_by_exchange(self, name: str, data: bytes) -> bool:
-        """Try to write a frequently replaced file through its `FilePair`, which is faster. Return False if the
-        caller must write a new temporary file instead.
-        """
-        pair = self._pairs.get(name)
-        if pair is None:
-            return False
-        try:
-            if pair.write(data):
-                return True
-        except OSError:
-            self._pairs.pop(name).discard_previous()
-            raise
-        self._pairs.pop(name).close()
-        return False
+    def allows_in_place(self, name: str) -> bool:
+        """Return whether the file was listed in `often`."""
+        return name in self._often
+
+    def open_in_place(self, name: str) -> in_place_file.InPlaceFile | None:
+        """Open an existing file to overwrite parts of it. Return None if it cannot be opened for writing."""
+        assert self.allows_in_place(name)
+        *folders, last = _safe_path_parts(name)
+        with contextlib.suppress(OSError), self._directory(folders, create=False) as directory:
+            return in_place_file.InPlaceFile(directory, last, str(self.root / name))
+        return None
 
     def stage(self, name: str, data: bytes) -> None:
         """Write a file's next content to a temporary file, which a later call to `swap` moves into place. Writing
@@ -167,7 +155,7 @@ def _write_durably(directory: int, name: str, data: bytes) -> None:
             raise OSError(errno.ENOSPC, "No inode left on device", name) from problem
         raise
     try:
-        file_pair.write_all(descriptor, data)
+        in_place_file.write_all(descriptor, data)
         os.fsync(descriptor)
     finally:
         os.close(descriptor)

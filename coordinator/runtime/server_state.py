@@ -39,8 +39,8 @@ class ReadOnlyDisk:
         """Read a file. A file that is replaced frequently is read repeatedly, until two reads return the same
         content.
 
-        The repetition is needed because the writing process overwrites the previous version of such a file in
-        place. If two writes happen during one read, that read can return a mixture of two versions.
+        The repetition is needed because the writing process overwrites such a file in place. A read that overlaps
+        a write can return a mixture of two versions.
         """
         data = self._below.read(name)
         while name in ledger.OFTEN and (again := self._below.read(name)) != data:

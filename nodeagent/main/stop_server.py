@@ -11,7 +11,8 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.config import topology
-from coordinator.host import event_loop, lock, process_tree, settings
+from coordinator.hop import ledger
+from coordinator.host import disk, event_loop, lock, process_tree, settings
 from coordinator.propagation import site_reader
 from coordinator.support import wording
 from nodeagent.main import control_client
@@ -84,7 +85,7 @@ def _worker_dependencies(
     """
     needs: dict[str, set[str]] = {name: set() for name in folders}
     with contextlib.suppress(OSError, msgspec.DecodeError, errors.TiercastError):
-        cache = shell.open_cache(layout)
+        cache = ledger.ConfigCache(disk.DirectoryDisk(layout.ledger))  # not as its owner, who would repair it
         servers = {spec.read(str(folder / spec.FILE)).server for folder in folders.values()}
         for body in filter(None, map(cache.body, cache.load().bodies)):
             nodes = [node for one in servers for node in topology.nodes(site_reader.read(body, one), one)]

@@ -1,11 +1,12 @@
 """A power cut at any moment of any write leaves a small file as it was or as it is to be; an error does so too.
 
 A model of what may be on the disk stands beside a real directory. Of a file's bytes only those of its last sync count,
-and the directory may be as after its last sync or after any operation since.
+and the directory may be as after its last sync or after any operation since. A part that was overwritten since the last
+sync may be old or new, and a part that is larger than a sector may also be garbage.
 """
 
-import ctypes
 import errno
+import functools
 import itertools
 import os
 import pathlib
@@ -17,12 +18,14 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.host import disk, file_pair
+from coordinator.hop import ledger, slot_file
+from coordinator.host import disk
 from coordinator.mic.state import high_water_mark
 
 ACTS = ("open", "pwrite", "ftruncate", "fsync", "fdatasync", "replace", "unlink")
-WRITES = (b"first", b"second, longer", b"3", b"fourth", b"the fifth is the longest", b"6")
+WRITES = (b"first", b"second, longer", b"3", b"fourth", b"the fifth is the longest", b"6" * 9000, b"7", b"8")
 UNSYNCED = b"(anything)"
+SECTOR_BYTES = 512
 
 
 class Model:
@@ -36,14 +39,14 @@ class Model:
         self._open: dict[int, int] = {}
         """By inode, a descriptor, so that no other file gets its number."""
         self._bytes: dict[int, bytes] = {}
+        self._overwritten = {}
+        self.decode = bytes
         self._real = {act: getattr(os, act) for act in ACTS}
         self._folders: list[dict[str, int]] = [self._entries()]
 
     def watch(self, monkeypatch: pytest.MonkeyPatch) -> None:
         for act in ACTS:
             monkeypatch.setattr(os, act, self._watched(act, self._real[act]))
-        if file_pair._RENAMEAT2 is not None:
-            monkeypatch.setattr(file_pair, "_RENAMEAT2", self._exchange(file_pair._RENAMEAT2))
 
     def close(self) -> None:
         for descriptor in self._open.values():
@@ -56,25 +59,14 @@ class Model:
             result = real(*given, **named)
             if act in {"fsync", "fdatasync"}:
                 self._synced(given[0])
+            elif act == "pwrite" and self._bytes[inode := os.fstat(given[0]).st_ino] != UNSYNCED:
+                self._overwritten.setdefault(inode, []).append((given[2], bytes(given[1])))
             elif act in {"pwrite", "ftruncate"}:
                 self._bytes[os.fstat(given[0]).st_ino] = UNSYNCED
             self.check()
             return result
 
         return watched
-
-    def _exchange(self, real: Callable[..., int]) -> Callable[..., int]:
-        def exchange(*given: Any) -> int:
-            try:
-                self._maybe_fail()
-            except OSError as problem:
-                ctypes.set_errno(problem.errno or 0)
-                return -1
-            result = real(*given)
-            self.check()
-            return result
-
-        return exchange
 
     def _maybe_fail(self) -> None:
         if self.fails is not None:
@@ -97,12 +89,22 @@ class Model:
             self._folders = [self._entries()]
         else:
             self._bytes[found.st_ino] = os.pread(self._open[found.st_ino], found.st_size, 0)
+            self._overwritten.pop(found.st_ino, None)
+
+    def _outcomes(self, inode):
+        if self._bytes[inode] == UNSYNCED:
+            return {UNSYNCED}
+        contents = {self._bytes[inode]}
+        for offset, data in self._overwritten.get(inode, ()):
+            parts = (data, b"?" * len(data)) if len(data) > SECTOR_BYTES else (data,)
+            contents |= {old[:offset] + part + old[offset + len(part) :] for old in contents for part in parts}
+        return set(map(self.decode, contents))
 
     def check(self) -> None:
         now = self._entries()
         if now != self._folders[-1]:
             self._folders.append(now)
-        left = {self._bytes[one[self.name]] if self.name in one else None for one in self._folders}
+        left = set().union(*(self._outcomes(one[self.name]) if self.name in one else {None} for one in self._folders))
         assert left <= self.allowed, f"a power cut may leave {left}"
 
 
@@ -115,52 +117,59 @@ def model(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[M
     made.close()
 
 
-def staged(one: disk.DirectoryDisk, name: str, data: bytes) -> None:
-    one.stage(name, data)
-    one.swap(name)
+def replacing(folder, _model):
+    return functools.partial(disk.DirectoryDisk(folder).write, "x")
 
 
-WRITE_METHODS: dict[str, tuple[tuple[str, ...], Callable[[disk.DirectoryDisk, str, bytes], None]]] = {
-    "as others": ((), disk.DirectoryDisk.write),
-    "replaced often": (("x",), disk.DirectoryDisk.write),
-    "written beforehand": ((), staged),
-}
+def staging(folder, _model):
+    one = disk.DirectoryDisk(folder)
+    return lambda data: (one.stage("x", data), one.swap("x"))
 
 
-@pytest.mark.parametrize("variant", WRITE_METHODS)
+def overwriting(folder, model):
+    one = disk.DirectoryDisk(folder, ("x",))
+    slots = slot_file.SlotFile(one, "x", ledger._add_checksum)
+    model.decode = lambda content: msgspec.msgpack.decode(slot_file.parse(content).payload)[0]
+    if content := one.read("x"):
+        slots.resume(slot_file.parse(content))
+    return lambda data: slots.write(msgspec.msgpack.encode([data]))
+
+
+WRITERS = {"as others": replacing, "in place": overwriting, "written beforehand": staging}
+
+
+@pytest.mark.parametrize("variant", WRITERS)
 def test_a_power_cut_leaves_the_old_bytes_or_the_new_ones(model: Model, tmp_path: pathlib.Path, variant: str) -> None:
-    often, write = WRITE_METHODS[variant]
-    one = disk.DirectoryDisk(tmp_path, often)
+    write = WRITERS[variant](tmp_path, model)
     for number, data in enumerate(WRITES * 2):
         if number == len(WRITES):
-            one = disk.DirectoryDisk(tmp_path, often)  # another process, after a crash or a restart
+            write = WRITERS[variant](tmp_path, model)  # another process, after a crash or a restart
         model.allowed.add(data)
-        write(one, "x", data)
+        write(data)
         model.allowed = {data}
         model.check()
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EROFS])
-@pytest.mark.parametrize("variant", WRITE_METHODS)
+@pytest.mark.parametrize("variant", WRITERS)
 def test_an_error_at_any_operation_leaves_one_of_them_too_and_the_next_write_succeeds(
     model: Model, tmp_path: pathlib.Path, variant: str, number: int
 ) -> None:
-    often, write = WRITE_METHODS[variant]
-    one = disk.DirectoryDisk(tmp_path, often)
+    write = WRITERS[variant](tmp_path, model)
     for at in itertools.count():
         for data in WRITES[:2]:
             model.allowed.add(data)
-            write(one, "x", data)
+            write(data)
             model.allowed = {data}
         model.allowed.add(b"new")
         model.fails = at, number
         failed = None
         try:
-            write(one, "x", b"new")
+            write(b"new")
         except OSError as problem:
             failed = problem.errno
         assert failed in {None, number}
-        assert one.read("x") in ({b"new"} if failed is None else model.allowed)
+        assert model.decode((tmp_path / "x").read_bytes()) in ({b"new"} if failed is None else model.allowed)
         over, model.fails = model.fails is not None, None
         if over:
             break

@@ -1,14 +1,13 @@
 import errno
 import os
 import pathlib
-import shutil
 import stat
 import types
 
 import pytest
 
 from coordinator.hop import ledger
-from coordinator.host import disk, file_pair
+from coordinator.host import disk
 from coordinator.runtime import server_state
 
 
@@ -150,99 +149,6 @@ def test_a_failing_fsync_is_reported_not_retried_and_keeps_the_old_content(
     assert len(calls) == 1
     assert one.read("x") == b"old"
     assert one.names() == ["x"]
-
-
-@pytest.mark.parametrize("exchanges", [True, False])
-def test_a_file_that_is_replaced_often_changes_places_with_its_former_version(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, exchanges: bool
-) -> None:
-    if not exchanges:
-        monkeypatch.setattr(file_pair, "_RENAMEAT2", None)
-    one = disk.DirectoryDisk(tmp_path, often=("x",))
-    for data in (b"first", b"second, longer", b"3"):
-        one.write("x", data)
-        assert one.read("x") == data
-        assert one.names() == ["x"]
-        assert mode(tmp_path / "x") == 0o600
-    assert (tmp_path / "x.tmp~").exists() == exchanges
-    assert disk.DirectoryDisk(tmp_path).read("x") == b"3"
-
-
-def test_a_former_version_that_others_can_reach_is_not_written_to(tmp_path: pathlib.Path) -> None:
-    one, spare, outside = disk.DirectoryDisk(tmp_path / "root", often=("x",)), "x.tmp~", tmp_path / "outside"
-    outside.write_bytes(b"theirs")
-    one.write("x", b"1")
-    for number, place in enumerate((os.symlink, os.link, None, os.mkfifo)):
-        (one.root / spare).unlink(missing_ok=True)
-        if place is os.mkfifo:
-            os.mkfifo(one.root / spare)
-        elif place is not None:
-            place(outside, one.root / spare)
-        else:
-            (one.root / spare).write_bytes(b"half")
-            (one.root / spare).chmod(0o666)
-        one.write("x", b"new %d" % number)
-        assert one.read("x") == b"new %d" % number
-        assert outside.read_bytes() == b"theirs"
-        assert mode(one.root / "x") == 0o600
-
-
-def test_a_failing_fsync_leaves_the_old_bytes_of_a_file_that_is_replaced_often(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    one = disk.DirectoryDisk(tmp_path, often=("x",))
-    one.write("x", b"older")
-    one.write("x", b"old")
-
-    def failing(_descriptor: int) -> None:
-        raise OSError(5, "input/output error")
-
-    monkeypatch.setattr(os, "fdatasync", failing)
-    with pytest.raises(OSError, match="input/output"):
-        one.write("x", b"new")
-    assert one.read("x") == b"old"
-    assert one.names() == ["x"]
-
-
-@pytest.mark.parametrize("gone", ["x", "x.tmp~"])
-def test_a_cleaner_may_remove_either_version_of_a_file_that_is_replaced_often(
-    tmp_path: pathlib.Path, gone: str
-) -> None:
-    one = disk.DirectoryDisk(tmp_path, often=("x",))
-    for number in range(7):
-        if number % 3 == 2:
-            (tmp_path / gone).unlink()
-        one.write("x", b"%d" % number)
-        assert one.read("x") == b"%d" % number
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["x", "x.tmp~"]
-
-
-def test_a_file_that_is_replaced_often_is_written_where_its_path_leads(tmp_path: pathlib.Path) -> None:
-    root, aside = tmp_path / "root", tmp_path / "aside"
-    one = disk.DirectoryDisk(root, often=("x",))
-    for number in range(4):
-        one.write("x", b"%d" % number)
-    root.rename(aside)
-    with pytest.raises(FileNotFoundError):
-        one.write("x", b"nowhere")
-    shutil.copytree(aside, root)  # as after a restored backup
-    for number in range(4, 8):
-        one.write("x", b"%d" % number)
-        assert one.read("x") == b"%d" % number
-    assert (aside / "x").read_bytes() == b"3"
-
-
-def test_descriptors_of_files_that_are_replaced_often_go_with_their_disk(tmp_path: pathlib.Path) -> None:
-    def opened() -> list[str]:
-        return sorted(path.name for path in pathlib.Path("/proc/self/fd").iterdir())
-
-    before = opened()
-    for number in range(20):
-        one = disk.DirectoryDisk(tmp_path, often=("x",))
-        for data in (b"first", b"second", b"third"):
-            one.write("x", data + b"%d" % number)
-    del one
-    assert opened() == before
 
 
 def test_a_reader_in_another_process_repeats_a_read_that_two_writes_overtook() -> None:

@@ -1,8 +1,7 @@
-"""Speeds up writes to a small file that is replaced frequently.
+"""Keeps the released class `FilePair`, which replaces a small file. Tiercast itself must not import this module.
 
 The file's previous version is kept as a second file. Each write overwrites that second file and then swaps the two
-files. Swapping takes half the CPU time of creating and removing files, and keeping the descriptors open halves the
-time again.
+files.
 
 Invariants:
 
@@ -16,6 +15,8 @@ import os
 import pathlib
 import stat
 import weakref
+
+from coordinator.host.in_place_file import write_all
 
 _MODE = stat.S_IFREG | stat.S_IRUSR | stat.S_IWUSR
 _FLAGS = os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -86,14 +87,6 @@ def _device_and_inode(status: os.stat_result) -> tuple[int, int]:
 def _close(descriptors: list[int]) -> None:
     while descriptors:
         os.close(descriptors.pop())
-
-
-def write_all(descriptor: int, data: bytes) -> None:
-    """Write all of the data at the beginning of an open file."""
-    offset, remaining = 0, memoryview(data)
-    while remaining:
-        written = os.pwrite(descriptor, remaining, offset)
-        offset, remaining = offset + written, remaining[written:]
 
 
 def swap_file_names(directory: int, one: str, other: str) -> bool:
