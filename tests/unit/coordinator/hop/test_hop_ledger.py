@@ -334,7 +334,7 @@ def test_a_small_revision_costs_one_write() -> None:
         before = disk.changes
         store(cache, revision)
         assert disk.changes == before + 1
-    assert len(disk.files["newest"]) < 1000
+    assert len(disk.files["newest"]) < 1000 + limits.BODIES_KEPT_BY_MIRROR * len(body(9)[1])
 
 
 @given(st.data())
@@ -389,14 +389,14 @@ def test_a_large_body_that_came_uncompressed_is_compressed_where_it_is_worth_it(
     assert (len(disk.files[f"bodies/{digest}.zst"]) < 10_000) is repeats
 
 
-@pytest.mark.parametrize("size", [1, 2048, 2049])
+@pytest.mark.parametrize("size", [0, 1, 2048, 2049])
 def test_a_tiny_body_is_stored_as_an_ordinary_zstd_frame(size: int) -> None:
     data = random.Random(1).randbytes(size).hex().encode()[:size]
     digest, disk = names.Digest(hashlib.sha256(data).hexdigest()), CrashingDisk()
     ledger.ConfigCache(disk, small_bytes=0).store(state(1), (digest, data))
     frame = disk.files[f"bodies/{digest}.zst"]
     assert zstd.ZstdDecompressor().decompress(frame) == data
-    assert (len(frame) < 0.6 * size) is (size > 2048), "only a larger one is worth Huffman tables"
+    assert (len(frame) < 0.6 * size) is (size > 2048), "only a larger one is worth compressing"
 
 
 def test_a_write_that_fills_the_disk_frees_its_space_and_changes_nothing() -> None:
