@@ -160,7 +160,7 @@ class _System:
         return ticks / os.sysconf("SC_CLK_TCK")
 
     def _run(self, *words: str) -> None:
-        if (result := self._world.run(*words)).code:
+        if (result := self._world.run(*words, is_timed=True)).code:
             raise observe.UnseenError(f"`tiercast {' '.join(words)}` exited with code {result.code}: {result.stderr}")
 
 

@@ -117,7 +117,7 @@ class Chain:
         return ran
 
     def _run(self, *words: str) -> cluster.Ran:
-        return story.good(self._world.run(*words))
+        return story.good(self._world.run(*words, is_timed=True))
 
 
 def start_first_server(world: cluster.World, central: addresses.ServerAddress) -> None:

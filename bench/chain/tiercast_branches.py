@@ -66,7 +66,7 @@ class Tiercast:
         return f"{self._count + 1}/{self._count + 1} servers ready" in self._world.run("status").out
 
     def upload(self, version: int, release: pathlib.Path) -> None:
-        story.good(self._world.run("artifact", "put", str(release), "--name", f"shop/{version}"))
+        story.good(self._world.run("artifact", "put", str(release), "--name", f"shop/{version}", is_timed=True))
 
     def apply(self, wanted: branches.DesiredState, *, only_first: bool) -> None:  # noqa: ARG002 Tiercast finds that out
         self._apply(wanted, "all")
@@ -75,7 +75,7 @@ class Tiercast:
         path = self._world.root / "chain.json"
         path.write_text(document(self._count, wanted), encoding="utf-8")
         timeout = f"{branches.COMMAND_S - 60:g}s"
-        story.good(self._world.run("apply", str(path), "--yes", "--wait", wait, "--timeout", timeout))
+        story.good(self._world.run("apply", str(path), "--yes", "--wait", wait, "--timeout", timeout, is_timed=True))
 
     def files(self, branch: addresses.ServerAddress) -> tuple[pathlib.Path, pathlib.Path]:
         """Return the files that the environment of the branch's running program names."""

@@ -22,6 +22,7 @@ from bench.demo import addresses, cleanup, observe
 from coordinator import errors
 from coordinator.artifacts import store
 from coordinator.host import contexts
+from nodeagent.installer import launcher
 
 COMMAND_S = 120.0
 _LOUD = (b'"level":"warning"', b'"level":"error"', b"Traceback", b"error: ")
@@ -99,16 +100,18 @@ class World:
 
     # --- the command line -------------------------------------------------------------------------------------------
 
-    def run(self, *words: str) -> Ran:
-        """Run a `tiercast` command and wait for it to exit. Raises `UnseenError` on a timeout."""
+    def run(self, *words: str, is_timed: bool = False) -> Ran:
+        """Run a `tiercast` command and wait for it to exit. A timed command starts as a user's command does, with
+        the launcher of an installed release. Raises `UnseenError` on a timeout.
+        """
         begun = time.monotonic()
-        running = self.begin(*words)
+        running = self.begin(*words, is_timed=is_timed)
         return self.ended(running, words, begun)
 
-    def begin(self, *words: str) -> "subprocess.Popen[str]":
+    def begin(self, *words: str, is_timed: bool = False) -> "subprocess.Popen[str]":
         """Start a `tiercast` command in the background."""
         running = subprocess.Popen(
-            [*self.inside.get("", ()), command(), *words],
+            [*self.inside.get("", ()), user_command() if is_timed else command(), *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -261,6 +264,16 @@ def _read(log: pathlib.Path) -> bytes:
         return log.read_bytes()
     except FileNotFoundError:
         return b""
+
+
+def user_command() -> str:
+    """Return the command that a user runs: the launcher of an installed release, or else `command`. The launcher
+    counts only if it would run this version.
+    """
+    path = pathlib.Path(command())
+    version, prefix = path.parent.parent, path.parent.parent.parent.parent
+    is_current = version.parent.name == "versions" and launcher.read(prefix)["current"] == version.name
+    return str(prefix / "bin" / "tiercast" if is_current else path)
 
 
 def command() -> str:
