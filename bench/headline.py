@@ -8,6 +8,7 @@ text stays and the exit code is 1.
 
 import contextlib
 import functools
+import itertools
 import pathlib
 import re
 import sys
@@ -18,10 +19,12 @@ from typing import NamedTuple
 from bench import markdown, measures, ratio_chart, saved
 from bench.chain import table as chain_table
 from bench.kv import python_client
+from bench.lines import run as lines_run
 from bench.propagation.report import results
 from coordinator import errors
 
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+_VERSION = re.compile(r"\d+\.\d+\.\d+")
 PRODUCT, MINIMAL, FULL, FOOTPRINT = "product-1KiB", "propagation-1KiB", "full-1KiB", "footprint"
 TREE = "tree-python"
 PEERS = {
@@ -32,6 +35,9 @@ PEERS = {
     TREE: "Bare tree in Python",
     "tree-c": "Bare tree in C",
 }
+FAIR_PEERS = ("etcd", "nats")
+"""The peers that run with the same guarantees as Tiercast."""
+HEADLINE_LINE = "80 ms"
 BRANCHES = "branches"
 HEADLINE = ("idle_branch_memory_bytes", "all_cpu_us", "idle_office_cpu_us")
 """The figures of the branches that the README shows. They carry over to branches with their own processors."""
@@ -135,11 +141,13 @@ def _agents(folder: Folder) -> str:
         row = folder.row(name, tls=tls)
         ratio = row.convergence_ms / folder.row(name, TREE).convergence_ms
         lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
-    measured = {result.system for result in folder.read(PRODUCT).revisions}
-    for system in filter(measured.__contains__, PEERS):  # a peer that is not installed has no row
-        row = folder.row(PRODUCT, system)
-        ratio = row.convergence_ms / folder.row(PRODUCT, TREE).convergence_ms
-        lines.append((PEERS[system], _ms(row), f"{ratio:.1f}", *_cpu(row)))
+    measured = {(result.system, result.transport) for result in folder.read(PRODUCT).revisions}
+    for system, transport in itertools.product(PEERS, ("tls", "plain")):
+        if (system, transport) in measured:  # a peer that is not installed has no row
+            row = folder.row(PRODUCT, system, tls=transport == "tls")
+            ratio = row.convergence_ms / folder.row(PRODUCT, TREE).convergence_ms
+            title = f"{PEERS[system]}, {'mutual TLS' if transport == 'tls' else 'no TLS'}"
+            lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
     task = _task(folder.row(PRODUCT, tls=True))
     head = (
         f"Delivering {task}",
@@ -158,12 +166,23 @@ def _cpu(row: results.Row) -> tuple[str, str]:
 
 
 def _full(folder: Folder) -> str:
-    row = folder.row(FULL, tls=True)
-    return _paragraph(
-        f"With `--mode full --tls`, each agent also verifies the signature and writes the revision to disk before it "
-        f"acknowledges it. That costs each agent {row.agents_us_per_agent / 1000:.2f} ms of CPU time. Delivery then "
-        f"takes {_ms(row)}, because all {row.kind.agents:,} agents share one disk, which real servers do not."
-    )
+    ours = folder.row(FULL, tls=True)
+    rows = {"Tiercast": ours} | {PEERS[system]: folder.row(FULL, system, tls=True) for system in FAIR_PEERS}
+    lines = [
+        (title, _ms(row), f"{ours.convergence_ms / row.convergence_ms:.2f}", *_cpu(row)) for title, row in rows.items()
+    ]
+    head = (f"Delivering {_task(ours)}", "Time", "Tiercast's ratio", "Server CPU per agent", "CPU of each agent")
+    return markdown.table(head, lines) + _provenance(folder, FULL)
+
+
+def _provenance(folder: Folder, name: str) -> str:
+    """Return a paragraph with the day of a run and the versions that it used."""
+    machine = folder.read(name).where
+    if machine is None:
+        return ""
+    numbers = {system: _VERSION.search(machine.versions.get(system, "")) for system in FAIR_PEERS}
+    peers = "".join(f", {PEERS[system]} {number[0]}" for system, number in numbers.items() if number)
+    return f"\n\nMeasured on {machine.day} with Python {machine.python}{peers}."
 
 
 def _memory(folder: Folder) -> str:
@@ -226,19 +245,26 @@ def _outbox_send(folder: Folder) -> str:
     return markdown.table(("CPU time per entry", "Tiercast", "NATS", "Ratio"), rows)
 
 
+def _line_figures(folder: Folder) -> Sequence[measures.Measure]:
+    """Return the figures of the slow lines. Raises `UnusableError` unless all systems ran with the same guarantees."""
+    figures = [one for one in measures.medians(folder.figures("lines")) if lines_run.GUARANTEED in one.case]
+    for system in ("tiercast", *FAIR_PEERS):
+        if not any(one.case.startswith(f"{system}, ") for one in figures):
+            raise UnusableError(f"lines.jsonl has no figures for {system} with TLS, signatures and disk writes")
+    return figures
+
+
 def _lines(folder: Folder) -> str:
-    figures = measures.medians(folder.figures("lines"))
+    figures = _line_figures(folder)
     lines = dict.fromkeys(one.case.partition("; ")[2] for one in figures if one.figure == "converged_ms")
-    columns = [(system, "converged_ms") for system in ("tiercast", "etcd", "nats")]
+    columns = [(system, "converged_ms") for system in ("tiercast", *FAIR_PEERS)]
     columns.append(("tiercast", "reconnect_current_ms"))
     rows = [
         (line.capitalize(), *(_value(figures, system, f"; {line}", figure) for system, figure in columns))
         for line in lines
     ]
-    return markdown.table(("Line", "Tiercast", "etcd", "NATS", "Tiercast catches up after an outage"), rows)
-
-
-_CHANGE_TO = "A change to"
+    head = ("Line", "Tiercast", "etcd", "NATS", "Tiercast catches up after an outage")
+    return markdown.table(head, rows) + _provenance(folder, "lines")
 
 
 class _Comparison(NamedTuple):
@@ -249,12 +275,32 @@ class _Comparison(NamedTuple):
     ratio: float
 
 
-def _compare(folder: Folder) -> Iterator[_Comparison]:
-    """Yield the comparisons of the README. A comparison is left out if one of its systems was not measured."""
-    ours, measured = folder.row(PRODUCT, tls=True), {one.system for one in folder.read(PRODUCT).revisions}
-    for system in filter(measured.__contains__, ("etcd", "zookeeper", "nats")):
-        theirs, task = folder.row(PRODUCT, system), f"{_CHANGE_TO} {ours.kind.agents:,} servers"
+def _compare_changes(folder: Folder) -> Iterator[_Comparison]:
+    """Yield the comparisons of a change on loopback and over the headline's lines. Raises `UnusableError` if a peer is
+    missing, so that a comparison that Tiercast loses cannot disappear.
+    """
+    ours = folder.row(FULL, tls=True)
+    for system in FAIR_PEERS:
+        theirs, task = folder.row(FULL, system, tls=True), f"A change to {ours.kind.agents:,} servers on loopback"
         yield _Comparison(task, _ms(ours), PEERS[system], _ms(theirs), ours.convergence_ms / theirs.convergence_ms)
+    times_ms = {one.case: one.value for one in _line_figures(folder) if one.figure == "converged_ms"}
+    pattern = re.compile(rf"tiercast(, .* (\d+) agents.*; ({HEADLINE_LINE}.*))")
+    matches = list(filter(None, map(pattern.fullmatch, times_ms)))
+    if not matches:
+        raise UnusableError(f"lines.jsonl has no line of {HEADLINE_LINE}")
+    for match, system in itertools.product(matches, FAIR_PEERS):
+        own_ms, peer_ms = times_ms[match[0]], times_ms.get(system + match[1])
+        if peer_ms is None:
+            raise UnusableError(f"lines.jsonl has no figure for {system} at {match[3]}")
+        task = f"A change to {int(match[2]):,} servers over {match[3]}"
+        yield _Comparison(task, f"{own_ms:,.0f} ms", PEERS[system], f"{peer_ms:,.0f} ms", own_ms / peer_ms)
+
+
+def _compare(folder: Folder) -> Iterator[_Comparison]:
+    """Yield the comparisons of the README. A comparison with a Python client or Salt is left out if it was not
+    measured.
+    """
+    yield from _compare_changes(folder)
     calls = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
     for name in ("put", "get", "watch", "lock"):
         own_ms, peer_ms = (
@@ -276,11 +322,10 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
 
 def _headline(folder: Folder) -> str:
     rows = [(one.task, one.ours, f"{one.peer}: {one.theirs}", f"{one.ratio:.2f}") for one in _compare(folder)]
-    changes = sum(task.startswith(_CHANGE_TO) for task, *_ in rows)
-    rows.insert(changes, ("The same, with signatures and disk writes", _ms(folder.row(FULL, tls=True)), "-", "-"))
     method = _paragraph(
-        "In the comparisons of a change to many servers, the agents share one machine, so they neither check "
-        "signatures nor write to disk. In the row with both, all agents share one disk."
+        "In the rows for a change, all systems use mutual TLS, and every agent verifies a signature and syncs the "
+        "document to disk before it acknowledges. The agents share one machine and one disk. A line's delay is its "
+        "round-trip time."
     )
     return f"{markdown.table(('Measurement', 'Tiercast', 'Other system', 'Ratio'), rows)}\n\n{method}"
 

@@ -57,8 +57,8 @@ LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:  # noqa: ANN401 click has checked them
     """Measure a change, a reconnection and the idle traffic over slow network links to the sites.
 
-    The links are emulated in a private network namespace, so this command must run as root. Tiercast runs with
-    mutual TLS and its real agent code. The other systems use plain TCP.
+    The links are emulated in a private network namespace, so this command must run as root. Tiercast, etcd and
+    NATS run with mutual TLS, and their agents verify and store each revision. The other systems do neither.
     """
     settings = run.Settings(
         sites=options["sites"],

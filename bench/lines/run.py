@@ -31,6 +31,8 @@ PARTS = (CHANGE, RECONNECT, IDLE)
 PAUSE_S = 0.1
 OUTAGE_S = limits.SILENT_S + limits.HEARTBEAT_S  # both ends have given up the connection by then
 DAY_S = 24 * 3600
+GUARANTEED = "TLS, verified and stored"
+"""Marks the figures of a system that has these guarantees."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,8 +66,9 @@ class _Running:
     def figures(self, values: Mapping[str, float], foreign: float) -> list[measures.Measure]:
         """Convert measured values to benchmark results, labelled with the system and the current link properties."""
         settings = self._settings
+        work = GUARANTEED if self._name in running_system.WITH_GUARANTEES else "no TLS, neither verified nor stored"
         case = (
-            f"{self._name}, {settings.servers} agents, {settings.sites} sites, "
+            f"{self._name}, {work}, {settings.servers} agents, {settings.sites} sites, "
             f"{settings.change} change of {settings.document_bytes / 1024:g} KiB; {self._line}"
         )
         return [
@@ -136,7 +139,7 @@ async def _started(
         argv = (sys.executable, "-P", "-m", "bench.lines.emulator", str(settings.sites))
         running = _Running(settings, system.name, await programs.start("emulator", argv, path), path)
         order = running_system.Order(
-            settings.sites, settings.servers, True, roster.PROPAGATION, os.cpu_count() or 1, path,
+            settings.sites, settings.servers, True, roster.FULL, os.cpu_count() or 1, path,
             has_lines=True, heartbeats=heartbeats,
         )  # fmt: skip
         try:

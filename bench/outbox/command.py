@@ -13,6 +13,7 @@ from bench import measures, showing
 from bench.lines import command as lines_command
 from bench.lines import model
 from bench.outbox import ours, peers, workload
+from bench.peers import nats_clients
 from bench.propagation import cpu_load, programs
 
 LINE = model.Line(0.6, 256 * 125)
@@ -121,7 +122,7 @@ async def _figures(system: str, load: workload.Load) -> list[measures.Measure]:
     if program and shutil.which(program) is None:
         showing.message(f"{program} is not installed, so it is not measured")
         return []
-    if load.is_synced and system == "nats" and not peers.can_sync_nats():
+    if load.is_synced and system == "nats" and not nats_clients.can_sync():
         showing.message("this nats-server cannot sync each entry, so it is not measured; install version 2.10 or later")
         return []
     case = f"{system}, {load.branches} x {load.entries} entries{f', {LINE}' if load.is_slow else ''}"

@@ -5,8 +5,6 @@ default durability.
 import asyncio
 import contextlib
 import pathlib
-import re
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Collection
@@ -123,12 +121,6 @@ async def _collect(hub: nats_clients.Connection, load: workload.Load) -> None:
     """Create the hub's stream, which uses the streams of the branches as its sources."""
     sources = [{"name": "SALES", "external": {"api": f"$JS.b{n}.API"}} for n in range(load.branches)]
     await _ask(hub, "$JS.API.STREAM.CREATE.SALES", {"name": "SALES", "sources": sources})
-
-
-def can_sync_nats() -> bool:
-    """Return whether the installed NATS has `sync_interval`, which came with version 2.10."""
-    banner = subprocess.run(["nats-server", "--version"], capture_output=True, text=True, check=True).stdout
-    return [int(part) for part in re.findall(r"\d+", banner)[:2]] >= [2, 10]
 
 
 async def nats_flow(load: workload.Load) -> workload.Drained:

@@ -25,6 +25,7 @@ CONNECTING = 64  # at once, below the length of a listener's backlog
 _ADDRESSES = itertools.cycle(os.environ.get(model.ADDRESSES, HOST).split(","))
 
 Connecting = TypeVar("Connecting", bound=asyncio.Protocol)
+StartTls = Callable[[socket.socket, asyncio.Protocol], Awaitable[None]]
 
 
 class Receipts:
@@ -108,7 +109,7 @@ def _read(path: str) -> bytes:
     return pathlib.Path(path).read_bytes()
 
 
-async def connect(protocol: asyncio.Protocol, port: int) -> None:
+async def connect(protocol: asyncio.Protocol, port: int, start_tls: StartTls | None = None) -> None:
     """Open a TCP connection to a port on this machine, directly or over an emulated network link. Nagle's algorithm
     is disabled.
     """
@@ -117,27 +118,30 @@ async def connect(protocol: asyncio.Protocol, port: int) -> None:
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     await loop.sock_connect(sock, (next(_ADDRESSES), port))
-    await loop.create_connection(lambda: protocol, sock=sock)
+    if start_tls is None:
+        await loop.create_connection(lambda: protocol, sock=sock)
+    else:
+        await start_tls(sock, protocol)
 
 
-async def reached(make: Callable[[], Connecting], port: int) -> Connecting:
+async def reached(make: Callable[[], Connecting], port: int, start_tls: StartTls | None = None) -> Connecting:
     """Connect to a server that may still be starting. Raises `TimeoutError` if it does not start in time."""
     async with asyncio.timeout(STARTED_S):
         while True:
             connection = make()
             try:
-                await connect(connection, port)
+                await connect(connection, port, start_tls)
             except OSError:
                 await asyncio.sleep(RETRY_S)
             else:
                 return connection
 
 
-async def connect_all(protocols: list[asyncio.Protocol], ports: list[int]) -> None:
+async def connect_all(protocols: list[asyncio.Protocol], ports: list[int], start_tls: StartTls | None = None) -> None:
     """Connect each client to its port, a few at a time."""
     pairs = list(zip(protocols, ports, strict=True))
     for start in range(0, len(pairs), CONNECTING):
-        await asyncio.gather(*(connect(protocol, port) for protocol, port in pairs[start : start + CONNECTING]))
+        await asyncio.gather(*(connect(*pair, start_tls) for pair in pairs[start : start + CONNECTING]))
 
 
 def free_port() -> int:

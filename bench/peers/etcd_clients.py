@@ -10,7 +10,7 @@ import asyncio
 import sys
 import time
 
-from bench.peers import client_group, http2
+from bench.peers import client_group, guarantees, http2
 from bench.propagation import program
 
 CONFIG, ACKS, ACKS_END = b"config", b"acks/", b"acks0"
@@ -71,13 +71,14 @@ class Watching(http2.Connection):
 
 
 class Agent(Watching):
-    def __init__(self, number: int, receipts: client_group.Receipts) -> None:
+    def __init__(self, number: int, receipts: client_group.Receipts, cache: guarantees.Cache | None = None) -> None:
         super().__init__(CONFIG)
         self._ack = ACKS + b"%d" % number
-        self._receipts = receipts
+        self._receipts, self._cache = receipts, cache
 
     def changed(self, value: memoryview) -> None:
-        self._receipts.note(value[_REVISION_BYTES:])
+        published = value[_REVISION_BYTES:]
+        self._receipts.note(published if self._cache is None else self._cache.accept(bytes(published)))
         self.put(self._ack, bytes(value[:_REVISION_BYTES]))
 
 
@@ -103,11 +104,13 @@ class Publisher(Watching):
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = client_group.Acks(int(sys.argv[3]))
-    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    wanted = guarantees.Guarantees.from_environment()
+    start_tls = wanted.start_tls if wanted.has_tls else None
+    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]), start_tls)
     await client.watching.wait()
     await client.publish(0, b"")
     line.print_reply(ready=True)
-    await client_group.publishing(line, acks, client.publish)
+    await client_group.publishing(line, acks, lambda revision, body: client.publish(revision, wanted.sign(body)))
 
 
 async def agents(line: program.Line) -> None:
@@ -118,8 +121,9 @@ async def agents(line: program.Line) -> None:
     """
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = client_group.Receipts()
-    clients = [Agent(number, receipts) for number in range(first, last)]
-    await client_group.connect_all(list(clients), [port] * len(clients))
+    wanted = guarantees.Guarantees.from_environment()
+    clients = [Agent(number, receipts, wanted.open_cache(number)) for number in range(first, last)]
+    await client_group.connect_all(list(clients), [port] * len(clients), wanted.start_tls if wanted.has_tls else None)
     for agent in clients:
         await agent.watching.wait()
     line.print_reply(agents=len(clients))

@@ -2,21 +2,29 @@
 
 A bucket is a stream whose subjects are its keys; a watch is a push consumer. The publisher puts `config` and watches
 `ack.>`; an ack is a put of `ack.<agent>`. The server stores and confirms every put.
+
+In the mode `full`, the server syncs every put. An ack is then a plain message to `acks.<agent>`, because Tiercast does
+not sync each ack either.
 """
 
 import asyncio
+import functools
 import os
+import re
+import socket
+import subprocess
 import sys
 import time
 from typing import cast
 
 import msgspec
 
-from bench.peers import client_group
+from bench.peers import client_group, guarantees
 from bench.propagation import program
 
 STREAM = "KV_bench"
 CONFIG, ACK = "$KV.bench.config", "$KV.bench.ack"
+PLAIN_ACK = "acks"
 _PLACES = ("api", "put", "watch")  # inboxes; a consumer does not see subscriptions to a wildcard
 _REVISION_BYTES = 4
 _BUCKET = {
@@ -29,6 +37,12 @@ _BUCKET = {
     "num_replicas": 1,
     "retention": "limits",
 }
+
+
+def can_sync() -> bool:
+    """Return whether the installed NATS has `sync_interval`, which came with version 2.10."""
+    banner = subprocess.run(["nats-server", "--version"], capture_output=True, text=True, check=True).stdout
+    return [int(part) for part in re.findall(r"\d+", banner)[:2]] >= [2, 10]
 
 
 class Connection(asyncio.Protocol):
@@ -108,14 +122,19 @@ class Connection(asyncio.Protocol):
 
 
 class Agent(Connection):
-    def __init__(self, number: int, receipts: client_group.Receipts) -> None:
+    def __init__(self, number: int, receipts: client_group.Receipts, cache: guarantees.Cache | None = None) -> None:
         super().__init__()
         self._ack = f"{ACK}.{number}"
-        self._receipts = receipts
+        self._plain_ack = f"PUB {PLAIN_ACK}.{number} {_REVISION_BYTES}\r\n".encode()
+        self._receipts, self._cache = receipts, cache
 
     def changed(self, value: bytes) -> None:
-        self._receipts.note(memoryview(value)[_REVISION_BYTES:])
-        self.put(self._ack, value[:_REVISION_BYTES])
+        if self._cache is None:
+            self._receipts.note(memoryview(value)[_REVISION_BYTES:])
+            self.put(self._ack, value[:_REVISION_BYTES])
+        else:
+            self._receipts.note(self._cache.accept(value[_REVISION_BYTES:]))
+            self.transport.write(self._plain_ack + value[:_REVISION_BYTES] + b"\r\n")
 
 
 class Publisher(Connection):
@@ -137,14 +156,30 @@ class Publisher(Connection):
         return time.monotonic()
 
 
+async def _start_tls(wanted: guarantees.Guarantees, connected: socket.socket, protocol: asyncio.Protocol) -> None:
+    """Start TLS after the line with which the server greets a client in plain text."""
+    greeting = b""
+    while not greeting.endswith(b"\r\n"):
+        if not (data := await asyncio.get_running_loop().sock_recv(connected, 4096)):
+            raise ConnectionResetError("the NATS server closed the connection")
+        greeting += data
+    await wanted.start_tls(connected, protocol)
+
+
+def _tls_starter(wanted: guarantees.Guarantees) -> client_group.StartTls | None:
+    return functools.partial(_start_tls, wanted) if wanted.has_tls else None
+
+
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = client_group.Acks(int(sys.argv[3]))
-    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    wanted = guarantees.Guarantees.from_environment()
+    client = await client_group.reached(lambda: Publisher(acks), int(sys.argv[2]), _tls_starter(wanted))
+    client.transport.write(f"SUB {PLAIN_ACK}.* {len(_PLACES) + 1}\r\n".encode())
     await client.create_bucket()
     await client.watch(f"{ACK}.>")
     line.print_reply(ready=True)
-    await client_group.publishing(line, acks, client.publish)
+    await client_group.publishing(line, acks, lambda revision, body: client.publish(revision, wanted.sign(body)))
 
 
 async def agents(line: program.Line) -> None:
@@ -155,10 +190,11 @@ async def agents(line: program.Line) -> None:
     """
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = client_group.Receipts()
-    clients = [Agent(number, receipts) for number in range(first, last)]
-    await client_group.connect_all(list(clients), [port] * len(clients))
-    for agent in clients:
-        await agent.watch(CONFIG)
+    wanted = guarantees.Guarantees.from_environment()
+    clients = [Agent(number, receipts, wanted.open_cache(number)) for number in range(first, last)]
+    await client_group.connect_all(list(clients), [port] * len(clients), _tls_starter(wanted))
+    for start in range(0, len(clients), client_group.CONNECTING):  # each watch takes a round trip
+        await asyncio.gather(*(agent.watch(CONFIG) for agent in clients[start : start + client_group.CONNECTING]))
     line.print_reply(agents=len(clients))
     await receipts.answer(line)
 

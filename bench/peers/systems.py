@@ -6,8 +6,8 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 
-from bench.peers import client_group, jars
-from bench.propagation import programs, running_system
+from bench.peers import client_group, guarantees, jars, nats_clients
+from bench.propagation import programs, roster, running_system
 
 HERE = pathlib.Path(__file__).parent
 SERVER, RELAY = "server", "relay"
@@ -20,7 +20,8 @@ class Etcd:
     name = "etcd"
     flat = True
     lacks = (
-        "no tree, no signatures; acks are durable puts. Client: lean gRPC of our own over HTTP/2, one connection each"
+        "no tree; signatures only in mode full; acks are durable puts. Client: lean gRPC of our own over HTTP/2, one"
+        " connection each"
     )
 
     def missing(self) -> str:
@@ -28,15 +29,25 @@ class Etcd:
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
         client, peer = client_group.free_port(), client_group.free_port()
-        client_url, peer_url = f"http://{client_group.HOST}:{client}", f"http://{client_group.HOST}:{peer}"
+        files, scheme = guarantees.prepare(order), "https" if order.tls else "http"
+        client_url, peer_url = f"{scheme}://{client_group.HOST}:{client}", f"http://{client_group.HOST}:{peer}"
         argv = (
             "etcd", "--name", "bench", "--data-dir", str(order.directory / "data"), "--log-level", "error",
             "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
             "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster",
-            f"bench={peer_url}",
+            f"bench={peer_url}", *(_etcd_tls_options(files) if order.tls else ()),
         )  # fmt: skip
         made.servers.append(made.add(SERVER, await programs.start("etcd", argv, order.directory)))
         await _start_clients("etcd_clients", client, order, made)
+
+
+def _etcd_tls_options(files: guarantees.ServerFiles) -> list[str]:
+    options = [f"--trusted-ca-file={files.ca}", f"--cert-file={files.certificate}", f"--key-file={files.key}"]
+    usage = subprocess.run(["etcd", "--help"], capture_output=True, text=True, check=False)
+    if "--listen-client-http-urls" in usage.stdout + usage.stderr:
+        # On a TLS port that also serves HTTP, gRPC passes through Go's slower HTTP server.
+        options.append(f"--listen-client-http-urls=https://{client_group.HOST}:{client_group.free_port()}")
+    return [*options, "--client-cert-auth", "--enable-grpc-gateway=false"]
 
 
 class Redis:
@@ -65,21 +76,30 @@ class Redis:
 
 class Nats:
     """Runs NATS without relays. Every agent watches one key of a JetStream bucket on one server, and acks with a
-    put.
+    put or, in the mode `full`, with a plain message.
     """
 
     name = "nats"
     flat = True
-    lacks = "one server, files synced every two minutes only; no tree, no signatures; acks are stored puts"
+    lacks = (
+        "one server; no tree. Mode full: every put is synced, and acks are plain messages. Other modes: files synced"
+        " every two minutes only, no signatures, and acks are stored puts"
+    )
 
     def missing(self) -> str:
         return "" if shutil.which("nats-server") else "not installed"
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
         port, settings = client_group.free_port(), order.directory / "nats.conf"
+        if order.mode == roster.FULL and not nats_clients.can_sync():
+            raise programs.FailedError("NATS can sync each put only in version 2.10 or later")
+        files = guarantees.prepare(order)
+        sync = ", sync_interval: always" if order.mode == roster.FULL else ""
+        tls = f'ca_file: "{files.ca}", cert_file: "{files.certificate}", key_file: "{files.key}", verify: true'
         settings.write_text(
             f'host: "{client_group.HOST}"\nport: {port}\nmax_payload: 8MB\nmax_pending: 256MB\nmax_connections: 65536\n'
-            f'jetstream {{ store_dir: "{order.directory / "jetstream"}" }}\n'
+            f'jetstream {{ store_dir: "{order.directory / "jetstream"}"{sync} }}\n'
+            + (f"tls {{ {tls}, timeout: {client_group.STARTED_S:g} }}\n" if order.tls else "")
         )
         argv = ("nats-server", "-c", str(settings))
         made.servers.append(made.add(SERVER, await programs.start("nats-server", argv, order.directory)))
@@ -159,7 +179,7 @@ class _Launcher:
         """
         name = f"{part}{len(self._system.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)
-        environment = self._order.behind_lines(behind) if behind else {}
+        environment = {**guarantees.environment(self._order), **(self._order.behind_lines(behind) if behind else {})}
         return self._system.add(role, await programs.start(name, argv, self._order.directory, environment))
 
 

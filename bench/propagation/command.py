@@ -85,8 +85,8 @@ class Size(click.ParamType[int]):
     show_default=True,
     help=f"The systems to compare with: none, all, or some of {', '.join(systems.PEERS)}.",
 )
-@click.option("--tls", is_flag=True, help="Run Tiercast with mutual TLS. The other systems use plain TCP.")
-@click.option("--also-tls", is_flag=True, help="Run Tiercast both with and without mutual TLS in each round.")
+@click.option("--tls", is_flag=True, help="Run Tiercast, etcd and NATS with mutual TLS. The others use plain TCP.")
+@click.option("--also-tls", is_flag=True, help="Run Tiercast, etcd and NATS both with and without mutual TLS.")
 @click.option(
     "--processes",
     type=click.IntRange(1, 64),
@@ -117,7 +117,7 @@ def propagation(
 
     With --mode lean, minimal Python agents check the digest and acknowledge, like the clients of the other systems.
     With --mode propagation, Tiercast's real agent code does the same work. With --mode full, the agents also verify
-    signatures and write each revision to disk, which no other system does.
+    signatures and write each revision to disk, and so do the clients of etcd and NATS.
 
     Everything runs on this machine over loopback, in a temporary directory that is removed at the end.
     """
@@ -136,11 +136,11 @@ def propagation(
     )
     check_sites(parameters.agents, parameters.sites)
     chosen = run.systems_of(peers, systems.PEERS)
-    if parameters.mode == roster.FULL and len(chosen) > 1:
+    unequal = [system.name for system in chosen if system.name not in running_system.WITH_GUARANTEES]
+    if parameters.mode == roster.FULL and unequal:
         raise errors.UsageError(
-            "--mode full cannot be compared with other systems, because their clients do not verify "
-            "and store revisions",
-            hint="omit --peers, or use --mode lean",
+            f"--mode full cannot be compared with {unequal[0]}, because its clients do not verify and store revisions",
+            hint="use --peers etcd,nats or another mode",
         )
     report.check((page, picture))
     check(parameters, chosen)
@@ -161,13 +161,13 @@ def check_sites(servers: int, sites: int) -> None:
 def check(wish: run.RunParameters, chosen: Sequence[running_system.System]) -> None:
     """Check all parameters and resources before the run. Raises `UsageError` if the run is not possible."""
     flat = any(system.flat and not system.missing() for system in chosen)
-    descriptors = 4 if wish.mode == roster.FULL else 1  # an agent's cache keeps three open
+    descriptors = 2 if wish.mode == roster.FULL else 1  # an agent's cache keeps one open
     checks.check(
         checks.Need(
             agents=wish.agents,
-            links_of_one=wish.agents
-            if flat
-            else max(-(-wish.agents // wish.processes) * descriptors, -(-wish.agents // wish.sites)),
+            links_of_one=max(
+                -(-wish.agents // wish.processes) * descriptors, wish.agents if flat else -(-wish.agents // wish.sites)
+            ),
             document_bytes=wish.document_bytes,
             programs=wish.sites + wish.processes + 1,
         )

@@ -37,7 +37,7 @@ class RunParameters(msgspec.Struct, frozen=True, kw_only=True):
     directory: pathlib.Path | None
     rounds_most: int = ROUNDS
     also_tls: bool = False
-    """Whether Tiercast runs a second time in each round, over mutual TLS."""
+    """Whether each system that supports mutual TLS runs a second time in each round, with it."""
 
     @property
     def rounds(self) -> int:
@@ -59,9 +59,10 @@ def entrants(
     """Return the systems that run in each round, with their parameters."""
     result = []
     for system in systems:
-        if not system.missing():
-            result.append((wish, system))
-        if wish.also_tls and system.name == tiercast_system.Tiercast.name:
+        if system.missing():
+            continue
+        result.append((wish, system))
+        if wish.also_tls and system.name in running_system.WITH_GUARANTEES:
             result.append((msgspec.structs.replace(wish, tls=True), system))
     return result
 
@@ -186,7 +187,7 @@ def _result(
         agents=parameters.agents,
         acks=measured.acks,
         document_bytes=parameters.document_bytes,
-        transport="tls" if parameters.tls and name == tiercast_system.Tiercast.name else "plain",
+        transport="tls" if parameters.tls and name in running_system.WITH_GUARANTEES else "plain",
         loop=testbed.loop,
         publish_ms=measured.publish_ms,
         payload_ms=measured.payload_ms,

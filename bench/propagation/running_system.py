@@ -18,6 +18,8 @@ from bench.propagation import programs, workload
 T = TypeVar("T")
 PUBLISHER = "publisher"
 AGENTS = "agents"
+WITH_GUARANTEES = ("tiercast", "etcd", "nats")
+"""The systems that can run with mutual TLS, and with agents that verify and store each revision."""
 
 
 class Order(msgspec.Struct, frozen=True):

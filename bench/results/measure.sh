@@ -36,7 +36,7 @@ else
   convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
   kv_python="--seconds 2" outbox="--entries 10000"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
-  lines="--servers 100 --sites 10"
+  lines="--servers 100 --sites 10 --revisions 9 --line 80ms --line 80ms,256kbit --line 600ms,256kbit --line 600ms,256kbit,1%"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
 fi
 read -r of_small of_middle of_large of_ours <<< "$revisions"
@@ -48,7 +48,7 @@ section() {  # NAME ARGUMENTS...: `tiercast bench ARGUMENTS` produces NAME.jsonl
 }
 section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
 section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
-section full-1KiB         propagation $tree --document-size $small --revisions $of_ours --mode full --tls --rounds 1
+section full-1KiB         propagation $tree --document-size $small --revisions $of_small --mode full --tls --peers etcd,nats --rounds 2
 section chain             chain $chain
 section footprint         footprint
 section kv                kv $kv

@@ -12,6 +12,7 @@ import pytest
 from bench import links, measures
 from bench import saved as saving
 from bench.chain import branch_memory, table
+from bench.peers import systems
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
 from coordinator import errors
@@ -130,9 +131,31 @@ def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Resul
     assert {one.change for one in kept} == set(workload.CHANGES)
 
 
-def test_a_peer_is_not_compared_with_agents_that_verify_and_store(tmp_path: pathlib.Path) -> None:
+@pytest.mark.system
+@pytest.mark.etcd
+def test_etcd_runs_with_mutual_tls_and_with_agents_that_verify_and_store(tmp_path):
+    order = running_system.Order(SITES, AGENTS, True, "full", 1, tmp_path)
+    (published,) = workload.write(workload.bodies(workload.Shape(1024, SITES, AGENTS), "full"), 1, tmp_path)
+
+    async def main():
+        testbed = running_system.Stand()
+        try:
+            await systems.Etcd().start(order, testbed)
+            arguments = pathlib.Path(f"/proc/{testbed.servers[0].pid}/cmdline").read_text().split("\0")
+            assert "--client-cert-auth" in arguments
+            assert arguments[arguments.index("--listen-client-urls") + 1].startswith("https://")
+            return await testbed.measure(published, AGENTS)
+        finally:
+            await testbed.end()
+
+    assert asyncio.run(main()).acks == AGENTS
+    stored = [path.read_bytes() for path in tmp_path.glob("agent*/newest")]
+    assert [published.path.read_bytes() in content for content in stored] == [True] * AGENTS
+
+
+def test_a_peer_that_neither_verifies_nor_stores_is_not_compared_with_agents_that_do(tmp_path: pathlib.Path) -> None:
     done = subprocess.run(argv("--mode", "full", "--peers", "redis"), capture_output=True, check=False)
-    assert b"--mode full cannot be compared with other systems" in done.stderr + done.stdout
+    assert b"--mode full cannot be compared with redis" in done.stderr + done.stdout
     assert done.returncode != 0
 
 

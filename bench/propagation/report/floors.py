@@ -37,7 +37,7 @@ def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
 def tls_sentences(rows: Sequence[results.Row]) -> Sequence[str]:
     """Describe how many times longer the same system takes with mutual TLS than without."""
     return [
-        f"mutual TLS, {row.kind.change} change of {results.size(row.kind.document_bytes)}:"
+        f"{row.kind.system}, mutual TLS, {row.kind.change} change of {results.size(row.kind.document_bytes)}:"
         f" {row.convergence_ms / plain.convergence_ms:.2f} times plain"
         for row in rows
         if row.kind.transport == "tls"

@@ -38,11 +38,18 @@ KV = (
     ("tiercast etcd listener, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 557),
     ("etcd, 3 members, leader frozen", "writes_stopped_s", 1.21),
 )
-LINES = (
-    ("tiercast, 100 agents; 600 ms, 256 kbit/s, 1% loss", "converged_ms", 1644),
-    ("tiercast, 100 agents; 600 ms, 256 kbit/s", "converged_ms", 642),
-    ("nats, 100 agents; 600 ms, 256 kbit/s", "converged_ms", 973),
+LINES = tuple(
+    (f"{system}, TLS, verified and stored, 100 agents; {line}", "converged_ms", value)
+    for system, line, value in (
+        ("tiercast", "600 ms, 256 kbit/s, 1% loss", 1644),
+        ("tiercast", "600 ms, 256 kbit/s", 642),
+        ("nats", "600 ms, 256 kbit/s", 973),
+        ("tiercast", "80 ms", 150),
+        ("etcd", "80 ms", 200),
+        ("nats", "80 ms", 100),
+    )
 )
+FULL = {("tiercast", "tls"): 777.0, ("etcd", "tls"): 1554.0, ("nats", "tls"): 518.0}
 
 
 def save_chain(folder, foreign=0.0, file="chain", figures=CHAIN):
@@ -56,9 +63,9 @@ def save_chain(folder, foreign=0.0, file="chain", figures=CHAIN):
 def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     peers = {(name, "plain"): 20.0 for name in headline.PEERS}
     ours = {("tiercast", "tls"): 58.0, ("tiercast", "plain"): 44.0}
-    save(tmp_path, headline.PRODUCT, peers | ours)
+    save(tmp_path, headline.PRODUCT, peers | ours | {("nats", "tls"): 30.0})
     save(tmp_path, headline.MINIMAL, ours | {(headline.TREE, "plain"): 40.0})
-    save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0})
+    save(tmp_path, headline.FULL, FULL)
     shutil.copy(ROOT / "bench/results/two-cores/footprint.jsonl", tmp_path)
     save_chain(tmp_path)
     save_chain(tmp_path, file=headline.BRANCHES, figures=BRANCHES)
@@ -76,14 +83,17 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     readme, manual = (page.read_text() for page in pages)
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
-    assert "| A change to 1,000 servers | 58 ms | ZooKeeper: 20 ms | 2.90 |" in readme
-    assert "| 2.90 |\n| The same, with signatures and disk writes | 777 ms | - | - |" in readme
+    assert "| A change to 1,000 servers on loopback | 777 ms | etcd: 1,554 ms | 0.50 |" in readme
+    assert "| A change to 1,000 servers on loopback | 777 ms | NATS: 518 ms | 1.50 |" in readme
+    assert "| A change to 100 servers over 80 ms | 150 ms | etcd: 200 ms | 0.75 |" in readme
+    assert "| A change to 100 servers over 80 ms | 150 ms | NATS: 100 ms | 1.50 |" in readme
     assert re.findall(r">([\d.]+)</text>", (tmp_path / headline.CHART).read_text()) == re.findall(
         r"(?m)\| ([\d.]+) \|$", readme
     )
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
-    assert "777 ms" in manual
+    assert "| NATS | 518 ms | 1.50 |" in manual
+    assert "| NATS, mutual TLS | 30 ms | 1.5 |" in manual
     assert "| At the branch | - | 400 µs | 1.50 |" in manual
     assert "| Get | 3 | 0.50 ms | 2.00 ms (0.25) | - |" in manual
     assert "| CPU time per put, one member, one client | 557 µs | - |" in manual
@@ -92,6 +102,22 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
+
+
+def test_the_headline_is_not_rendered_without_a_peer_that_has_the_same_guarantees(tmp_path):
+    page, text = tmp_path / "page.md", "<!-- figures: headline -->\nold\n<!-- end of figures -->\n"
+    page.write_text(text)
+    without_guarantees = [(case.replace(" TLS, verified and stored,", ""), *rest) for case, *rest in LINES]
+    for full, lines, cause in (
+        ({("tiercast", "tls"): 7.0, ("etcd", "tls"): 7.0, ("nats", "plain"): 7.0}, LINES, "no figures for nats"),
+        (FULL, LINES[:-1], "no figure for nats at 80 ms"),
+        (FULL, without_guarantees, "no figures for tiercast with TLS"),
+    ):
+        save(tmp_path, headline.FULL, full)
+        save_chain(tmp_path, file="lines", figures=lines)
+        (problem,) = headline.update(tmp_path, [page])
+        assert cause in problem
+        assert page.read_text() == text
 
 
 def test_figures_that_are_missing_or_from_a_loaded_machine_leave_the_page_unchanged(tmp_path):
