@@ -179,10 +179,11 @@ async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[m
         systems.check_extra()
     if {"https", "etcd-api"} & set(wanted):
         async with systems.ours() as running:
+            await asyncio.to_thread(systems.keep_history, running)
             for name, connected in (("https", systems.Http.connect), ("etcd-api", systems.listener)):
                 if name in wanted:
                     async with connected(running) as system:
-                        result += await _measure_system(system, seconds, events)
+                        result += await _measure_system(system, seconds, events, has_history=True)
     if "etcd" in wanted and shutil.which("etcd"):
         async with systems.etcd_member() as system:
             result += await _measure_system(system, seconds, events)
@@ -204,11 +205,14 @@ async def _failovers(wanted: Sequence[str], rounds: int) -> list[measures.Measur
     return result
 
 
-async def _measure_system(system: systems.System, seconds: float, events: int) -> list[measures.Measure]:
+async def _measure_system(
+    system: systems.System, seconds: float, events: int, *, has_history: bool = False
+) -> list[measures.Measure]:
     result: list[measures.Measure] = []
     try:
         for clients in load.CLIENTS:
             result += await load.puts(system, clients, seconds)
+            result += await load.recorded_puts(system, clients, seconds) if has_history else []
         for clients in load.CLIENTS:
             result += await load.gets(system, clients, seconds)
         result += await load.events(system, events)

@@ -9,14 +9,18 @@ import statistics
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+import msgspec
+
 from bench import measures
 from bench.demo import observe
 from bench.kv import systems
 from bench.propagation import cpu_load
+from coordinator import limits
 
 VALUE = b"v" * 100
 CLIENTS = (1, 64)
 READ_KEYS = 100
+RECORDED_KEYS = 50
 WATCHERS = 16  # half of the long polls that one WS allows
 SEEN_S = 60.0
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -67,6 +71,18 @@ async def puts(system: systems.System, clients: int, seconds: float) -> list[mea
     keys.
     """
     return await _requests(system, "put", lambda number: system.put(f"p{number % 10_000}", VALUE), clients, seconds)
+
+
+async def recorded_puts(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
+    """Measure puts of keys whose histories are full, so that each put also causes the removal of an entry."""
+
+    async def put(number: int) -> None:
+        await system.put(f"{systems.RECORDED}{number % RECORDED_KEYS}", VALUE)
+
+    for _ in range(limits.KV_HISTORY_ENTRIES):
+        await asyncio.gather(*map(put, range(RECORDED_KEYS)))
+    figures = await _requests(system, "put", put, clients, seconds)
+    return [msgspec.structs.replace(one, case=f"{one.case}, with a history") for one in figures]
 
 
 async def gets(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:

@@ -33,6 +33,8 @@ LISTENER = "tiercast etcd listener"
 BEGIN_S = 60.0
 AGAIN_S = 0.05
 PREFIX = "bench/"
+RECORDED = "history/"
+"""Below `PREFIX`, the keys that `keep_history` gives a history."""
 KV = "/api/admin/v1/kv"
 
 OnEvents = Callable[[int], None]
@@ -101,6 +103,14 @@ def begin(running: cluster.World) -> None:
         "--timeout",
         durations.format_duration(BEGIN_S).replace(" ", ""),
     )
+
+
+def keep_history(running: cluster.World) -> None:
+    """Apply a document that gives the keys under `RECORDED` a history."""
+    document = running.root / "history.yaml"
+    text = DOCUMENT.replace("tiercast/1", "tiercast/2") + f"keys: {{history: [{PREFIX}{RECORDED}]}}\n"
+    document.write_text(text, encoding="utf-8")
+    succeed(running, "apply", str(document), "--yes")
 
 
 def succeed(running: cluster.World, *words: str) -> None:
