@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.mic.state import key_history
-from coordinator.store import commands
+from coordinator.store import commands, port
 
 
 class Slot(msgspec.Struct, frozen=True, order=True, gc=False):
@@ -56,11 +56,13 @@ class Index:
         self._numbers = itertools.count(1)
 
     def new_key(self, prefix: bytes) -> bytes:
-        """Return a store key that no leader has used."""
-        return b"%b%b%x" % (prefix, self._term, next(self._numbers))
+        """Return a store key that no leader has used. Its length is fixed, so that equal entries have equal sizes."""
+        return b"%b%b%08x" % (prefix, self._term, next(self._numbers))
 
-    def insert(self, slot: Slot) -> None:
-        """Take note of a stored entry, and remove the key's oldest entry if there are too many."""
+    def insert(self, item: port.KeyValue, entry: key_history.Entry, large_value: bytes = b"") -> None:
+        """Take note of an entry that is stored as `item`, and remove the key's oldest entry if there are too many."""
+        revision = entry.revision or item.mod_revision
+        slot = Slot(revision, entry.step, entry.key, item.key, entry.type, entry.lease, item.value, large_value)
         slots = self.slots.setdefault(slot.key, [])
         if slots and slot.revision <= slots[-1].revision:
             bisect.insort(slots, slot)
@@ -76,8 +78,7 @@ class Index:
         *values, put = puts = key_history.entry_puts(self.new_key(key_history.ENTRIES), entry)
         for one in puts:
             self.write(one)
-        large = values[0].value if values else b""
-        self.insert(Slot(entry.revision, entry.step, entry.key, put.key, entry.type, entry.lease, put.value, large))
+        self.insert(port.KeyValue(put.key, put.value, 0, 0, 0), entry, values[0].value if values else b"")
 
     def remove(self, slots: Iterable[Slot]) -> None:
         for slot in list(slots):

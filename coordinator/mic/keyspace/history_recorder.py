@@ -29,6 +29,7 @@ REVOCATION_KEPT_S: Final = 60.0  # the store's watch reports the deletions long 
 _KEY: Final = operator.attrgetter("key")
 _REVISION: Final = operator.attrgetter("item.mod_revision")
 _Type = key_history.Type
+_PUT: Final = _Type.PUT  # looking up a member of an enumeration is slow
 
 
 class Author(msgspec.Struct, frozen=True):
@@ -46,6 +47,9 @@ class Growth(NamedTuple):
 
     entries: int = 0
     size_bytes: int = 0
+
+
+NO_GROWTH: Final = Growth()
 
 
 class _Revocation:
@@ -99,18 +103,24 @@ class Recorder:
             elif isinstance(one, commands.Put) and one.key.startswith(self.prefixes):
                 if one.lease and self._is_exempt(one, operations, author):
                     continue
-                entry = key_history.Entry(one.key, _Type.PUT, wall, author.account, one.value, one.lease)
-                for put in key_history.entry_puts(self.index.new_key(key_history.ENTRIES), entry):
-                    puts.append(put)
-                    size_bytes += len(put.key) + len(put.value)
-                if len(slots := self.index.slots.get(one.key, [])) < limits.KV_HISTORY_ENTRIES:
-                    entries += 1
-                else:
-                    size_bytes -= slots[0].size_bytes
+                own, growth = self.record_put(one, author.account, wall)
+                puts += own
+                entries, size_bytes = entries + growth.entries, size_bytes + growth.size_bytes
         if ranges:
             deletion = key_history.Deletion(tuple(ranges), wall, author.account, author.is_purge)
             puts.append(commands.Put(self.index.new_key(key_history.DELETIONS), key_history.encode(deletion)))
-        return tuple(puts), Growth(entries, max(0, size_bytes))
+        return tuple(puts), Growth(entries, size_bytes)
+
+    def record_put(self, put: commands.Put, account: str, wall: float) -> tuple[tuple[commands.Put, ...], Growth]:
+        """Like `record`, for one put that must have an entry."""
+        entry = key_history.Entry(put.key, _PUT, wall, account, put.value, put.lease)
+        puts = key_history.entry_puts(self.index.new_key(key_history.ENTRIES), entry)
+        size_bytes = len(puts[-1].key) + len(puts[-1].value) + (len(put.value) if len(puts) > 1 else 0)
+        slots = self.index.slots.get(put.key)
+        if slots is None or len(slots) < limits.KV_HISTORY_ENTRIES:
+            return puts, Growth(1, size_bytes)
+        size_bytes -= slots[0].size_bytes
+        return puts, Growth(0, size_bytes) if size_bytes > 0 else NO_GROWTH
 
     def _is_exempt(self, put: commands.Put, operations: Sequence[commands.Operation], author: Author) -> bool:
         """Return whether a put with a lease writes a service registration or a place in a lock's queue. A key that has
@@ -151,7 +161,7 @@ class Recorder:
     # --- after a commit -----------------------------------------------------------------------------------------------
 
     def apply(self, events: Iterable[port.Event], revision: int, wall: float) -> None:
-        """Follow the store up to `revision`. `events` are the changes of the records and of the keys under the
+        """Follow the store up to `revision`. `events` are the new records and the changes of the keys under the
         prefixes, as whole transactions.
         """
         for _, group in itertools.groupby(events, _REVISION):
@@ -159,9 +169,12 @@ class Recorder:
             for event in group:
                 if event.item.key.startswith(keys.KV):
                     changes.append(event)
-                elif not event.deleted:
+                else:
                     stored.append(event.item)
-            if changes or stored:
+            is_one_put = len(changes) == len(stored) == 1 and stored[0].key.startswith(key_history.ENTRIES)
+            if is_one_put and changes[0].item.key not in self._unrecorded and not changes[0].deleted:
+                self.index.insert(stored[0], key_history.ENTRY.decode(stored[0].value))  # the usual case
+            else:
                 self._apply_transaction(stored, changes, wall)
         self._revision = revision
 
@@ -181,16 +194,15 @@ class Recorder:
 
     def _load(self, stored: Sequence[port.KeyValue]) -> tuple[set[bytes], dict[bytes, key_history.Deletion]]:
         """Index the entries that the index has not written itself. Return their keys, and the records of deletions."""
-        values = {item.key: item.value for item in stored if item.key.startswith(key_history.VALUES)}
         recorded, deletions = set(), {}
+        values = {item.key: item.value for item in stored if item.key.startswith(key_history.VALUES)}
         for item in stored:
             if item.key.startswith(key_history.ENTRIES):
                 entry = key_history.ENTRY.decode(item.value)
                 large = b"" if entry.value is not None else values.pop(key_history.value_key(item.key), b"")
                 if not (entry.revision and self._revision):
                     recorded.add(entry.key)
-                    place = entry.revision or item.mod_revision, entry.step, entry.key
-                    self.index.insert(history_index.Slot(*place, item.key, entry.type, entry.lease, item.value, large))
+                    self.index.insert(item, entry, large)
             elif item.key.startswith(key_history.DELETIONS):
                 deletion = key_history.DELETION.decode(item.value)
                 deletions[item.key] = msgspec.structs.replace(deletion, revision=deletion.revision or item.mod_revision)

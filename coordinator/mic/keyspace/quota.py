@@ -20,7 +20,7 @@ from coordinator.store import port
 
 COUNTED_S = 15.0  # counting a full quota takes about a second
 AGAIN_S = 0.5  # after a failed read
-NO_GROWTH = history_recorder.Growth()
+NO_GROWTH = history_recorder.NO_GROWTH
 
 
 class Usage:
@@ -162,8 +162,10 @@ class Usage:
         for event in events:
             key = event.item.key
             if key.startswith(recorded):
-                self._history_events.append(event)
-                if key.startswith(state_keys.KV_HISTORY):
+                is_record = key.startswith(state_keys.KV_HISTORY)
+                if not (is_record and event.deleted):
+                    self._history_events.append(event)
+                if is_record:
                     continue
             self.attachments.update(event.item)
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)

@@ -230,7 +230,9 @@ class Keyspace:
         """Return the entry for a put, and its size. Raises `NoSpaceError` instead of waiting for the count of keys."""
         if not self.usage.is_counted:
             raise errors.NoSpaceError("the keys under /kv/ are still being counted")
-        return self.history.record((put,), history_recorder.Author(account), self._clock.wall())
+        if put.lease:
+            return self.history.record((put,), history_recorder.Author(account), self._clock.wall())
+        return self.history.record_put(put, account, self._clock.wall())
 
     @contextlib.asynccontextmanager
     async def exclusive(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
