@@ -440,9 +440,9 @@ def _report_tiercast_error(console: session.Session, error: errors.TiercastError
 
         hint = usage_hints.add_dir_option(error.hint, arguments)
         if isinstance(error, api_client.ProblemError) and error.problem.code in {"conflict", "refused", "not_found"}:
-            from coordinator.cli import hint_permissions  # noqa: PLC0415 as above
+            from coordinator.cli import token_rights  # noqa: PLC0415 as above
 
-            hint = hint_permissions.annotate(console, hint)
+            hint = token_rights.annotate_hint(console, hint)
         console.message(f"  hint: {hint}")
     if isinstance(error, api_client.ProblemError) and error.problem.code == "internal":
         console.message(f"  request: {error.problem.request_id}")

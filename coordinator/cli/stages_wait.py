@@ -1,7 +1,7 @@
 """Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
 from coordinator.apitypes import base, stages
-from coordinator.cli import exits, hint_permissions, polling, rollout_wait, session
+from coordinator.cli import exits, polling, rollout_wait, session, token_rights
 from coordinator.cli.output import releases
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client, waiting
@@ -86,4 +86,4 @@ class Waiter:
     def _explain(self, view: stages.StagesView) -> None:
         self._console.message(f"{stages_text.headline(view)}; {view.reason}")
         if hint := stages_text.next_steps_hint(view):
-            self._console.message(f"  hint: {hint_permissions.annotate(self._console, hint, view.id)}")
+            self._console.message(f"  hint: {token_rights.annotate_hint(self._console, hint, view.id)}")

@@ -92,7 +92,7 @@ def release_signs_with_their_token(chain):
         ("rollout", "resume", "--now"),
         ("rollback", "--yes"),
     ):
-        if chain.run(*words, token=chain.signs_token).returncode != NOT_ALLOWED:
+        if chain.run(*words, "--app", "default", token=chain.signs_token).returncode != NOT_ALLOWED:
             chain.record.violations.append(f"P15: the team's token was not refused for `{' '.join(words)}`")
     if _release(chain, "--now", wait="60s", token=chain.signs_token) is not None:
         _expect(chain, chain.signs)

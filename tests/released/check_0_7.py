@@ -94,7 +94,7 @@ def roll_back_as_team(check: fixture.Check) -> None:
     environment = {"TIERCAST_TOKEN": token["token"]}
     section = (running.root / "files/signs.yaml").read_text(encoding="utf-8")
     (running.root / "root.yaml").write_text(section.replace("daemon", "root"), encoding="utf-8")
-    for command, code in {"validate --app signs root.yaml": 3, "rollback --dry-run": 9}.items():
+    for command, code in {"validate --app signs root.yaml": 3, "rollback --app default --dry-run": 9}.items():
         ran = running.run(*command.split(), environment=environment)
         check.same(code, ran.code, f"exit code of `{command}` with the team's token")
     running.converged()

@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import applications, base
-from coordinator.cli import completion, exits, hint_permissions, options, polling, rollout_wait, session
+from coordinator.cli import completion, exits, options, polling, rollout_wait, session, token_rights
 from coordinator.cli.output import (
     application_text,
     condition_text,
@@ -245,7 +245,7 @@ def _print_status(
         every = form == "wide"
         server_lines = _servers(console, view, wide=every) if details else _delayed_servers_table(console, view)
         notes = [
-            session.clean(hint_permissions.annotate(console, one)) for one in status_summary.notes(view, every=every)
+            session.clean(token_rights.annotate_hint(console, one)) for one in status_summary.notes(view, every=every)
         ]
         problems = problem_text.table(console, view, every=every or details)
         console.say_coloured(

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from coordinator.apitypes import stages
-from coordinator.cli import hint_permissions, session
+from coordinator.cli import session, token_rights
 from coordinator.cli.output import printing, releases, rollouts
 from coordinator.support import wording
 
@@ -70,7 +70,7 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
         text += ("", *releases.table(console, view.releases))
         for one in view.releases:
             halted = releases.halted_lines((one,), view.id)
-            text += (session.clean(hint_permissions.annotate(console, line, one.id)) for line in halted)
+            text += (session.clean(token_rights.annotate_hint(console, line, one.id)) for line in halted)
     return text
 
 

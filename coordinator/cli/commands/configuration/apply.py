@@ -87,6 +87,8 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     else:
         document_source = saved.source if saved else sources.from_arguments(source, draft)
     review.require_terminal_or_yes(console, choice)
+    may_have_application = not (saved or coordinators or any(modes.values()))
+    rollout = rollout_options.with_implied_application(client, rollout) if may_have_application else rollout
     reviewed, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
     plan_command = (
         "" if saved or coordinators else plan.full_plan_command(source or (draft,), rollout.get("application", ""))
@@ -197,6 +199,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     choice = msgspec.convert(given, review.ChangeOptions)
     review.require_terminal_or_yes(console, choice)
     client = console.client()
+    rollout = rollout_options.with_implied_application(client, rollout)
     application = rollout.get("application", "")
     active, before, name, is_staged = _find_rollback_target(console, client, to, rollout)
     withdraws = is_staged and to is None

@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.cli import application_filter, exits, options, session, sources
+from coordinator.cli import application_filter, exits, options, session, sources, token_rights
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.client import api_client
@@ -34,7 +34,7 @@ class ValidationOutput(msgspec.Struct, frozen=True):
 @options.system
 @printing.output_option("table", "json", "yaml")
 def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
-    """Report all errors of a document. The command contacts the system only if you pass --app.
+    """Report all errors of a document. The command contacts the system only to check a single application's section.
 
     FILES can be one or more files, a folder, or - for standard input.
     """
@@ -42,14 +42,24 @@ def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
     if application:
         return _validate_section(console, files, application, form)
     result = reading.check(sources.read(files), console.catalogue(), defaults.compile_target_system(console))
+    name = "" if result.valid else _only_section(result)
+    if name and _is_team_of(console, name):
+        return _validate_section(console, files, name, form)
     body = msgspec.json.encode(ValidationOutput(result.valid, result.findings))
     structured = printing.format_structured(form, body)
     console.say(structured if structured is not None else _format_validation_report(result))
-    if not result.valid and (name := _only_section(result)):
+    if name:
         console.message(f"note: to check a file that has only an application's section, pass `--app {name}`")
     if result.uses_defaults:
         console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
+
+
+def _is_team_of(console: session.Session, application: str) -> bool:
+    try:
+        return token_rights.implied_application(console.client(), "operator") == application
+    except errors.TiercastError:  # the command also works without a system
+        return False
 
 
 def _only_section(result: reading.Reading) -> str:

@@ -5,7 +5,7 @@ import urllib.parse
 import click
 
 from coordinator.apitypes import migration as apitypes_migration
-from coordinator.cli import exits, hint_permissions, migration_wait, options, rollout_wait, session
+from coordinator.cli import exits, migration_wait, options, rollout_wait, session, token_rights
 from coordinator.cli.output import migrations, printing
 from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
@@ -44,7 +44,7 @@ def show(form: str, timeout: float, *, watch: bool) -> int:
 
 def _print_view(console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
     structured = printing.format_structured(form, body)
-    lines = (hint_permissions.annotate(console, line) for line in migrations.page(view, console.clock.wall()))
+    lines = (token_rights.annotate_hint(console, line) for line in migrations.page(view, console.clock.wall()))
     console.say(structured or "\n".join(lines))
 
 

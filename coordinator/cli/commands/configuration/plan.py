@@ -59,7 +59,10 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
             )
         return _plan_offline_files(console, source, offline, wanted, application)
     document_source = sources.from_arguments(source)
-    answer = request_plan(console.client(), document_source, {"full": wanted.full, **rollout})
+    client = console.client()
+    rollout = rollout_options.with_implied_application(client, rollout, "operator")
+    application = rollout.get("application", "")
+    answer = request_plan(client, document_source, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
     structured = printing.format_structured(wanted.form, answer.body)
     if structured is not None:

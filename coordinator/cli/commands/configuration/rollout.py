@@ -10,9 +10,9 @@ from coordinator import errors
 from coordinator.apitypes import forecast_text, traces
 from coordinator.apitypes import migration as apitypes_migration
 from coordinator.apitypes import stages as apitypes_stages
-from coordinator.cli import completion, exits, hint_permissions, migration_wait, options, session, stages_wait
+from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait, token_rights
 from coordinator.cli.commands import status
-from coordinator.cli.commands.configuration import confirm, migration
+from coordinator.cli.commands.configuration import confirm, migration, rollout_options
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client
@@ -92,7 +92,7 @@ def _print(console: session.Session, response: api_client.Answer, form: str) -> 
         return exits.Exit.OK
     console.say_coloured(stages_text.lines(console, view))
     if hint := stages_text.next_steps_hint(view):
-        console.message(f"  hint: {hint_permissions.annotate(console, hint, view.id)}")
+        console.message(f"  hint: {token_rights.annotate_hint(console, hint, view.id)}")
     return exits.Exit.OK
 
 
@@ -153,6 +153,8 @@ def _send_action(action: apitypes_stages.Action, request: dict[str, object], for
     console = session.current()
     client = console.client()
     any_kind = any_kind or "now" in request or action == "skip"
+    if not request["revision"]:
+        request = rollout_options.with_implied_application(client, request)
     if "application" in request:
         request["any_kind"] = True
     elif (current := stages_wait.of_any_kind(client)) is not None:

@@ -7,7 +7,8 @@ from typing import Any
 import click
 
 from coordinator import errors
-from coordinator.cli import options
+from coordinator.cli import options, token_rights
+from coordinator.client import api_client
 
 VARIABLE = "TIERCAST_STAGES"
 
@@ -102,6 +103,14 @@ def pop_request_fields(
         request.pop("at_once", None)
     _check(request, runs=runs)
     return request
+
+
+def with_implied_application(
+    client: api_client.Client, request: dict[str, Any], role: str = "administrator"
+) -> dict[str, Any]:
+    """Return the fields of a request with the application of a team's token, unless they name an application."""
+    implied = "application" not in request and token_rights.implied_application(client, role)
+    return request | {"application": implied} if implied else request
 
 
 def _check(request: dict[str, Any], *, runs: bool) -> None:

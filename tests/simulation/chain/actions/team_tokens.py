@@ -11,12 +11,12 @@ from tests.simulation.chain.records import BrokenPromiseError
 
 _APPLY = ("apply", "overreach.json", "--yes", "--wait", "none")
 OVERREACH = {
-    "document": _APPLY,
+    "document": (*_APPLY, "--app", "shop"),
     "platform": (*_APPLY, "--app", "default", "--now"),
     "confirm": (*_APPLY, "--app", teams.SIGNS, "--confirm", "60s"),
-    "hurry": ("rollout", "resume", "--now"),
+    "hurry": ("rollout", "resume", "--now", "--app", "shop"),
     "skip": ("rollout", "skip", "--app", teams.SIGNS),
-    "rollback": ("rollback", "--yes", "--wait", "none"),
+    "rollback": ("rollback", "--app", "shop", "--yes", "--wait", "none"),
     "secret": ("secret", "put", "db/b1"),
     "restart": ("restart", "shop-b1a", "--yes"),
 }

@@ -282,4 +282,5 @@ def test_the_event_stream_of_an_application_omits_other_applications(cli):
 def test_validate_suggests_the_application_for_a_file_that_has_only_its_section(cli, tmp_path):
     (file := tmp_path / "signs.yaml").write_text("applications: {signs: {variables: {banner: sale}}}")
     done = cli.run("validate", str(file))
-    assert (done.exit, "--app signs" in done.stderr, cli.system.requests) == (3, True, [])
+    assert (done.exit, "--app signs" in done.stderr) == (3, True)
+    assert [verb for verb, _ in cli.system.requests] == [base.Verb.WHOAMI]

@@ -13,7 +13,9 @@ TEAM = base.Who("signs-ci", "viewer", "cluster", scopes=("cfg:r", "deploy:signs"
 
 
 @pytest.fixture
-def cli(tmp_path):
+def cli(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "signs.yaml").write_text("applications: {signs: {variables: {banner: sale}}}")
     return terminal.Terminal(tmp_path)
 
 
@@ -44,3 +46,29 @@ def test_the_hint_of_an_error_says_whom_to_ask_if_the_token_may_not_follow_it(cl
     cli.system.answers[Verb.WHOAMI] = TEAM
     cli.system.answers[Verb.STEER] = base.Problem("refused", "north is frozen", "run `tiercast thaw --site north`")
     assert "ask an administrator" in cli.run("rollout", "resume", "--app", "signs").stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "verb"),
+    [
+        ("apply signs.yaml --yes --wait none", Verb.APPLY),
+        ("plan signs.yaml", Verb.PLAN),
+        ("validate signs.yaml", Verb.VALIDATE),
+        ("rollback --to 1 --yes --wait none", Verb.ROLLBACK),
+        ("rollout pause", Verb.STEER),
+    ],
+)
+@pytest.mark.parametrize(
+    ("who", "implied"),
+    [
+        (TEAM, "signs"),
+        (msgspec.structs.replace(TEAM, scopes=(*TEAM.scopes, "deploy:shop")), ""),
+        (msgspec.structs.replace(ADMINISTRATOR, scopes=("cfg", "deploy:signs")), ""),
+    ],
+    ids=["team", "two applications", "administrator"],
+)
+def test_only_the_token_of_one_team_implies_its_application(cli, command, verb, who, implied):
+    cli.system.answers[Verb.WHOAMI] = who
+    cli.run(*command.split())
+    sent = [request.application for one, request in cli.system.requests if one is verb]
+    assert sent == ([] if verb is Verb.VALIDATE and not implied else [implied])

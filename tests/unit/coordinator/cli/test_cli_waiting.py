@@ -99,7 +99,7 @@ def test_ctrl_c_detaches_and_says_how_to_come_back(cli: terminal.Terminal) -> No
     done = applied(cli)
     assert done.exit == 130
     assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.stderr
-    assert [verb for verb, _ in cli.system.requests if verb not in {ROLLOUT, base.Verb.APPLY}] == []
+    assert [verb for verb, _ in cli.system.requests if verb not in {ROLLOUT, base.Verb.APPLY}] == [base.Verb.WHOAMI]
 
 
 def test_each_poll_requests_only_newer_state(cli: terminal.Terminal) -> None:
@@ -139,7 +139,7 @@ def test_a_change_that_never_left_is_not_repeated(cli: terminal.Terminal) -> Non
     cli.system.answers[base.Verb.APPLY] = LOST
     done = applied(cli)
     assert done.exit == 8
-    assert len(cli.system.requests) == 1
+    assert [verb for verb, _ in cli.system.requests] == [base.Verb.WHOAMI, base.Verb.APPLY]
 
 
 def test_an_unknown_outcome_stays_unknown(cli: terminal.Terminal) -> None:

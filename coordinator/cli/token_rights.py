@@ -1,6 +1,5 @@
-"""Says who may run a command that a hint advises, if the reader's token may not run it.
-
-The coordinator still decides what a token may do. If the reader's rights cannot be fetched, the hint stays as it is.
+"""Adapts hints and the default of `--app` to the rights of the user's token. The coordinator still decides what the
+token may do.
 """
 
 import re
@@ -11,6 +10,7 @@ from coordinator.cli import session
 from coordinator.client import api_client, waiting
 from coordinator.support import wording
 
+_WHOAMI = f"{api_client.ADMIN}/whoami"
 _ROLES = ("viewer", "operator", "administrator")
 _STEERING = "rollout (?:pause|resume|retry|abort)"
 _REQUIREMENTS = (
@@ -25,9 +25,18 @@ _REQUIREMENTS = (
 _OF_TEAMS = re.compile(f"{_STEERING}|apply|rollback")
 
 
-def annotate(console: session.Session, hint: str, release: str = "") -> str:
+def implied_application(client: api_client.Client, role: str = "administrator") -> str:
+    """Return the only application of a team's token, or an empty string. A token that has the `role` which the command
+    needs for the whole system implies none.
+    """
+    who = client.call(api_client.Ask(path=_WHOAMI)).as_(base.Who)
+    named = [one.removeprefix("deploy:") for one in who.scopes if one.startswith("deploy:")]
+    return named[0] if len(named) == 1 and not _has_right(who, role, "cfg", writes=role != "operator") else ""
+
+
+def annotate_hint(console: session.Session, hint: str, release: str = "") -> str:
     """Return a hint with a note about the commands that the reader may not run. `release` is the ID of the release on
-    which the commands act, if it is known.
+    which the commands act, if it is known. If the reader's rights cannot be fetched, the hint stays as it is.
     """
     advised = [
         (match[1], match[2].split(), role, scope)
@@ -39,7 +48,7 @@ def annotate(console: session.Session, hint: str, release: str = "") -> str:
     denied: dict[str, set[str]] = {}
     try:
         client = console.client()
-        who = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami", patient=False)).as_(base.Who)
+        who = client.call(api_client.Ask(path=_WHOAMI, patient=False)).as_(base.Who)
         for command, options, role, scope in advised:
             if not (_has_right(who, role, scope) or _is_allowed_to_team(client, who, command, options, release)):
                 denied.setdefault(role, set()).add(f"`{command}`")
@@ -51,8 +60,8 @@ def annotate(console: session.Session, hint: str, release: str = "") -> str:
     )
 
 
-def _has_right(who: base.Who, role: str, scope: str) -> bool:
-    scopes = {one.partition(":")[0] for one in who.scopes if not one.endswith(":r")}
+def _has_right(who: base.Who, role: str, scope: str, *, writes: bool = True) -> bool:
+    scopes = {one.partition(":")[0] for one in who.scopes if not (writes and one.endswith(":r"))}
     return who.role in _ROLES[_ROLES.index(role) :] and (not who.scopes or scope in scopes)
 
 
