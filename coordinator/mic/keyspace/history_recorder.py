@@ -282,7 +282,8 @@ class Recorder:
     def _compare_creation(self, slots: list[history_index.Slot], created: int, wall: float) -> None:
         """Add the entries that a leader has lost by stopping directly after a key's first put."""
         earlier = [slot for slot in slots if slot.revision < created]
-        if earlier and earlier[-1].type is _Type.PUT:
+        was_created_again = any(slot.revision == created for slot in slots)  # and not copied by a restore
+        if was_created_again and earlier and earlier[-1].type is _Type.PUT:
             self._add_after(earlier[-1], _Type.DELETE, wall)
         elif slots[0].revision > created and len(slots) < limits.KV_HISTORY_ENTRIES and not slots[0].entry.is_late:
             self._add_after(history_index.Slot(created, 0, slots[0].key), _Type.GAP, wall)

@@ -300,7 +300,7 @@ class Keyspace:
     def _without_history(self, result: port.TxnResult, original: Branches, extended: Branches) -> port.TxnResult:
         """Return the result of the `original` transaction."""
         own, executed = (one.success if result.succeeded else one.failure for one in (original, extended))
-        if len(executed) > len(own) and not result.repeated:
+        if len(executed) > len(own):
             self.history.written = max(self.history.written, result.revision)
         return msgspec.structs.replace(result, responses=_user_responses(result, own))
 

@@ -120,6 +120,21 @@ def test_a_registration_is_written_again_after_an_outage_and_revoked_at_the_end(
     assert any(request.path.endswith("leases/2/revoke") for request in api.asks)
 
 
+def test_a_registration_omits_its_mark_for_a_system_that_rejects_it():
+    lease = {"lease": 1, "ttl_s": 600, "left_s": 600, "revision": 1}
+    detail = "invalid request: Object contains unknown field `registration` - at `$.success[0]`"
+    api = Api(lease, api_client.ProblemError(api_client.Problem(code="usage", detail=detail)), lease)
+    with client_of(api).register("a", "1", ttl=600) as registration:
+        assert registration.alive
+    assert [b"registration" in request.body for request in api.asks[1:3]] == [True, False]
+
+
+def test_the_history_of_a_key_outside_the_prefixes_is_an_error():
+    assert client_of(Api({"revision": 1, "recorded": True})).history("flags/a") == ()
+    with pytest.raises(tiercast.NotFoundError):
+        client_of(Api({"revision": 1, "recorded": False})).history("flags/a")
+
+
 def test_a_put_takes_either_a_lease_or_a_time_to_live():
     with pytest.raises(tiercast.UsageError):
         client_of(Api({})).put("a", "1", lease=1, ttl=5)

@@ -13,8 +13,9 @@ from coordinator.config import model
 from coordinator.mic.keyspace import history_recorder
 from coordinator.mic.kv import history
 from coordinator.mic.state import key_history, keys
+from coordinator.runtime.store import etcd
 from coordinator.store import commands
-from tests.support import conditions, mic_world, people_world
+from tests.support import conditions, etcd_cluster, mic_world, people_world
 
 pytestmark = pytest.mark.anyio
 V = base.Verb
@@ -243,6 +244,31 @@ async def test_a_copy_with_new_revisions_keeps_the_history(world):
     async with world.leader():
         found = await world.read("flags/a")
         assert (found.entries, found.mod_revision) == (before, revision)
+        await world.put("flags/a", "new")
+    async with world.leader():
+        assert (await world.read("flags/a")).entries[1:] == before
+
+
+@pytest.mark.etcd
+async def test_the_history_continues_after_a_move_into_etcd(world, tmp_path):
+    large = "x" * (limits.STORE_VALUE_BYTES - 1024)  # must fit into one request to etcd
+    async with world.leader():
+        await world.call(V.KV_TXN, kv.Txn(success=tuple(put(f"flags/{number}", "1") for number in range(128))))
+        await world.put("flags/0", "2")
+        before = (await world.read("flags/0")).entries
+    with etcd_cluster.running(tmp_path) as cluster:
+        state = world.store._replica.state
+        await anyio.to_thread.run_sync(etcd.replace_store, cluster.access("/history"), mic_world.CLUSTER, state)
+        async with await cluster.store("/history", mic_world.CLUSTER) as world.store:
+            async with world.leader():
+                assert (await world.read("flags/0")).entries == before
+                await world.call(V.KV_TXN, kv.Txn(success=tuple(put(f"flags/{number}") for number in range(1, 129))))
+                await world.put("flags/0", large)
+                await world.call(V.KV_DELETE, kv.Delete(key="flags/", prefix=True))
+                await world.read("flags/0")
+                assert len(await world.stored()) == 3 * 129 + 1
+            async with world.leader():
+                assert await world.changes("flags/0") == [(value, "admin") for value in ("delete", large, "2", "1")]
 
 
 async def test_the_largest_keys_and_values_are_recorded_and_read_in_pages(world):
