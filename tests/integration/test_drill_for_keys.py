@@ -20,3 +20,4 @@ def test_keys_locks_and_watches_keep_their_guarantees_through_every_fault(tmp_pa
     counts = json.loads(report.read_text())["counts"]
     assert counts["faults"] >= len(faults.FAULTS)
     assert all(counts[name] for name in ("operations on registers", "holds", "watched changes", "requests to nginx"))
+    assert counts["compared histories"] > 10

@@ -65,3 +65,20 @@ def test_a_leak_in_a_process_is_noticed_but_a_failover_is_no_leak(noun):
 
 def test_a_public_call_must_be_used_or_have_a_reason():
     assert len(checks.unused_calls({"Client.get": 1, "Lease.guard": 0, "Client.new": 0})) == 1
+
+
+@pytest.mark.parametrize(
+    ("entries", "is_valid"),
+    [
+        ([(3, "b", None), (2, "a", "1")], True),
+        ([(4, "b", "unconfirmed"), (3, "b", None), (2, "a", "1")], True),
+        ([(2, "a", "1")], False),
+        ([(3, "b", None)], False),
+        ([(3, "a", None), (2, "a", "1")], False),
+        ([(2, "a", "1"), (3, "b", None)], False),
+        ([(4, "a", "unconfirmed"), (3, "b", None), (2, "a", "1")], False),
+    ],
+)
+def test_a_history_must_have_exactly_the_changes_that_were_made(entries, is_valid):
+    changes = [("k", 2, "a", "1"), ("k", 3, "b", None), ("k", None, "b", "unconfirmed"), ("k", 5, "a", "later")]
+    assert bool(checks.wrong_histories(changes, [("k", 3, entries)])) != is_valid

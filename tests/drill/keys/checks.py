@@ -1,7 +1,9 @@
 """The checks of the drill for keys. Each is a pure function that returns a sentence for every violation."""
 
+import bisect
 import collections
 import itertools
+import operator
 
 from coordinator import limits
 from coordinator.client import connections
@@ -18,6 +20,8 @@ UNUSED_CALLS = {
 }
 """The public calls that no workload makes itself, each with the reason."""
 
+HISTORY_ENTRIES = 20
+_REVISION = operator.itemgetter(0)
 MIB = 1024 * 1024
 GROWTH = {"connections": 20, "descriptors": 30, "threads": 10, "bytes of memory": 48 * MIB}
 """How much a resting process may have gained. Pools of connections and threads fill up to the number of workloads."""
@@ -89,6 +93,31 @@ def gaps(batches, operations):
         if is_write and (one.revision, one.value) not in delivered and not any(one.revision in r for r in skipped):
             violations.append(f"a watch missed the write of {one.key.decode()} at revision {one.revision}")
     return violations
+
+
+def wrong_histories(changes, histories):
+    """Compare each history that was read with the changes that were made.
+
+    A change has the key, the revision or None if its outcome is unknown, the account, and the value or None for a
+    deletion. A history has the key, a revision that it must have reached, and entries that are changes without a key.
+    """
+    acknowledged, doubtful, violations = collections.defaultdict(list), set(), []
+    for key, revision, account, value in changes:
+        if revision is None:
+            doubtful.add((key, account, value))
+        else:
+            bisect.insort(acknowledged[key], (revision, account, value), key=_REVISION)
+    for key, reached, listed in histories:
+        entries, made = [tuple(entry) for entry in listed], acknowledged[key]
+        revisions = list(map(_REVISION, entries))
+        if revisions != sorted(set(revisions), reverse=True) or len(entries) > HISTORY_ENTRIES:
+            violations.append(f"the history of {key} has the revisions {revisions}")
+        oldest, newest = revisions[-1] if len(entries) == HISTORY_ENTRIES else 0, max([reached, *revisions])
+        expected = made[bisect.bisect_left(made, oldest, key=_REVISION) : bisect.bisect(made, newest, key=_REVISION)]
+        violations += [f"the history of {key} lacks the change {one}" for one in expected if one not in entries]
+        unexplained = (one for one in entries if one not in expected and (key, *one[1:]) not in doubtful)
+        violations += [f"the history of {key} has the entry {one}, which nobody has written" for one in unexplained]
+    return list(dict.fromkeys(violations))
 
 
 def grown_processes(before, after):

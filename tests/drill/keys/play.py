@@ -5,10 +5,13 @@ Invariant: no check depends on speed. The drill waits for each state, and plays 
 
 import collections
 import json
+import math
 import pathlib
 import random
+import re
 import time
 
+from coordinator.apitypes import kv
 from coordinator.client import api_client, key_requests
 from tests.drill.keys import balancers, checks, faults
 from tests.drill.keys import system as systems
@@ -20,7 +23,12 @@ CALM_SHARE = 0.2
 """The last part of the time has no faults, because a restart hides what a process has leaked."""
 LIST_GRACE_S = 20.0
 """The manual promises that the coordinator lists the programs of a silent server for this long."""
+REVERTED = "settings/0"
 SHOWN = 3  # violations of one check
+
+
+def _revision(ran):
+    return int(re.fullmatch(r"revision (\d+)\n", ran.out)[1])
 
 
 class Drill:
@@ -31,6 +39,8 @@ class Drill:
         self.programs, self.violations, self.counts = {}, [], collections.Counter()
         self.outages = []
         """The name and the start of each fault, and the time at which the system had recovered."""
+        self.changes, self.histories = [], []
+        """Those of the keys that have a history, in the form of `checks.wrong_histories`."""
         self._started_at = time.monotonic()
 
     def play(self, seconds):
@@ -42,6 +52,8 @@ class Drill:
             self._say("no more faults")
             time.sleep(seconds * CALM_SHARE)
             self._check_levels(*before)
+            if self.system.has_history:
+                self._revert_and_read_histories()
             self._check_journals()
         except conditions.NotReachedError as error:
             self.violations.append(str(error))
@@ -61,6 +73,7 @@ class Drill:
         for name, (machine, server) in PROGRAMS.items():
             settings = {"name": name, "server": server, "seed": self.seed, "folder": str(self.folder)}
             settings |= {"directory": str(world.directory(server)), "document": str(self.system.document)}
+            settings["token"] = self.system.add_account(name) if self.system.has_history else ""
             (file := self.folder / f"{name}.json").write_text(json.dumps(settings), encoding="utf-8")
             source = pathlib.Path(__file__).with_name("program.py")
             world.launch(name, [*world.inside[machine], str(self.python), "-B", str(source), str(file)])
@@ -140,6 +153,22 @@ class Drill:
         except conditions.NotReachedError:
             self.violations += grown
 
+    def _revert_and_read_histories(self):
+        """Undo a change with `kv revert` while the programs rest, and read what all recorded prefixes contain."""
+        system = self.system
+        for value in ("right", "wrong"):
+            self.changes.append((REVERTED, _revision(system.run("kv", "put", REVERTED, value)), "admin", value))
+        self.changes.append((REVERTED, _revision(system.run("kv", "revert", REVERTED)), "admin", "right"))
+        by_key = collections.defaultdict(list)
+        for entry in system.read("history", kv.History, key="", prefix=True).entries:
+            value = entry.text if entry.type == "put" else None
+            by_key[entry.key.removeprefix("/kv/")].append((entry.revision, entry.account, value))
+        for key in (REVERTED, *by_key):
+            if key.startswith("locks/"):
+                self.violations.append(f"the key {key} of a lock has a history")
+            elif key.startswith("settings/"):
+                self.histories.append((key, math.inf, by_key[key]))
+
     def _check_journals(self):
         written = max(status["written"] for status in self._statuses().values())
         self.system.wait(
@@ -151,11 +180,14 @@ class Drill:
             calls.update(status["calls"])
             self.counts["calls that failed in an outage"] += status["outages"]
             lines = {"operation": operations, "hold": holds, "batch": batches[name]}
+            lines |= {"change": self.changes, "history": self.histories}
             for line in (self.folder / f"{name}.journal").read_bytes().split(b"\n")[:-1]:
                 kind, *fields = json.loads(line)
                 lines[kind].append(checks.to_operation(*fields) if kind == "operation" else fields)
         self.violations += checks.unused_calls(calls)
         self.violations += checks.nonlinearizable(operations)[:SHOWN] + checks.overlaps(holds)[:SHOWN]
+        self.violations += checks.wrong_histories(self.changes, self.histories)[:SHOWN]
+        self.counts.update({"recorded changes": len(self.changes), "compared histories": len(self.histories)})
         for watch in batches.values():
             self.violations += checks.gaps(watch, operations)[:SHOWN]
             self.counts["watched changes"] += sum(len(events) for _, is_reset, events in watch if not is_reset)

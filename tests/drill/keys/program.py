@@ -35,6 +35,8 @@ class Program:
         self.is_async = self.name == "asyncio"
         self.random = random.Random(f"{settings['seed']} {self.name}")
         self.client = self.new_client()
+        self.own_client = settings["token"] and self.new_client(settings["token"])
+        """If the system keeps histories, a client whose account has the program's name."""
         self.local = self.new_local(settings["directory"])
         self.directory = settings["directory"]
         self.rounds, self.outages, self.violations, self.resting = {}, 0, [], set()
@@ -42,8 +44,8 @@ class Program:
         self._folder = pathlib.Path(settings["folder"])
         self._journal = (self._folder / f"{self.name}.journal").open("ab", buffering=0)
 
-    def new_client(self):
-        client = tiercast.Client(retry=RETRY_S)
+    def new_client(self, token=""):
+        client = tiercast.Client(retry=RETRY_S, token=token)
         return aio.Client(client) if self.is_async else client
 
     def new_local(self, directory):

@@ -28,8 +28,9 @@ class Server(http.server.socketserver.TCPServer):
     allow_reuse_address, request_queue_size = True, 128
 Server((sys.argv[1], {SHOP_PORT}), Handler).serve_forever()
 """
-LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/")
+LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/", "settings/")
 """The workloads overwrite a fixed number of keys under these prefixes, and delete all other keys."""
+RECORDED_PREFIXES = ("settings/", "brief/", "locks/")
 PATIENCE_S = 300.0
 """The deadline of every wait. It only ends a drill that is stuck."""
 
@@ -40,6 +41,8 @@ class System(outage_system.System):
     within_s = PATIENCE_S
     has_stop_delay = True
     """Release 0.7.0 rejects a document with `stop.delay`."""
+    has_history = True
+    """It also rejects `keys.history`."""
 
     @property
     def document(self):
@@ -65,7 +68,7 @@ class System(outage_system.System):
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
             "keys": {"publish": ["flags/"], "report": ["status/{site}/{server}/"],
-            "outbox": ["sales/{site}/{server}/"]},
+            "outbox": ["sales/{site}/{server}/"], **({"history": RECORDED_PREFIXES} if self.has_history else {})},
             "templates": {"shop": {"type": "process", "params": shop}},
             "sites": {"central": {"type": "master_communication", "domains": ["acme"]},
             "north": {"type": "communication", "domains": ["branch"]}},
@@ -80,6 +83,11 @@ class System(outage_system.System):
     def apply(self, word, *, mics=3):
         self.write_document(word, mics)
         self.run("apply", str(self.document), "--yes", "--wait", "none")
+
+    def add_account(self, name):
+        """Add an operator, and return its token."""
+        self.run("admin", "add", name, "--role", "operator", "--no-password")
+        return self.run("admin", "token", "create", name).out.strip()
 
     def wait(self, condition, what):
         """Return the first true result of a condition, whose requests may fail in the meantime."""

@@ -1,7 +1,8 @@
 """What the programs of the drill for keys do. Each function plays one round, with either client.
 
 A round asserts what one program can know alone, and records in the journal what only all programs show together.
-A round leaves nothing behind except the registers, a flag, a key for each lock, and `CACHED_KEYS` keys with a TTL.
+A round leaves nothing behind except the registers, the settings, a flag, a key for each lock, and `CACHED_KEYS` keys
+with a TTL.
 """
 
 import contextlib
@@ -13,6 +14,7 @@ import tiercast
 from tiercast import aio
 
 REGISTERS = 3
+SETTINGS = 2
 CACHED_KEYS = 4
 PERMITS = 2
 LOCK_TTL_S = 8.0  # some outages are longer, so that locks are lost
@@ -24,6 +26,8 @@ def select(program):
     contended = {"register": use_register, "lock": hold_lock}
     if hasattr(program.client, "semaphore"):
         contended["semaphore"] = hold_permit
+    if program.own_client:
+        contended["setting"] = change_setting
     others = (lead, cache, expire, attach_keys, close_watches, publish, send_entries, administer)
     return {f"{name} {number}": workload for name, workload in contended.items() for number in (1, 2)} | {
         workload.__name__: workload for workload in others
@@ -70,6 +74,32 @@ async def follow_registers(program):
         program.record("batch", changes.revision, changes.reset, events)
         program.watched_revision = changes.revision
     raise AssertionError("the watch has ended")
+
+
+async def change_setting(program):
+    """Put, delete or revert a key that has a history, and then read that history."""
+    client, key = program.own_client, f"settings/{program.random.randrange(SETTINGS)}"
+    kind, value, revision = program.random.choice(("put", "put", "delete", "revert")), uuid.uuid4().hex, None
+    entries = await program.result(client.history(key))
+    earlier = [entry.text for entry in entries[1:] if entry.type == "put"]
+    try:
+        if kind == "delete":
+            value, done = None, await program.result(client.txn([], [tiercast.Delete(key)]))
+            revision = done.revision if done.responses[0].deleted else 0
+        elif kind == "revert" and earlier:
+            is_unchanged = tiercast.Compare(key, "mod", "=", entries[0].revision if entries[0].type == "put" else 0)
+            value = earlier[0]
+            done = await program.result(client.txn([is_unchanged], [tiercast.Put(key, value)]))
+            revision = done.revision if done.succeeded else 0
+        else:
+            revision = await program.result(client.put(key, value))
+    finally:
+        if revision != 0:
+            program.record("change", key, revision, program.name, value)
+    entries = await program.result(client.history(key))
+    listed = [(entry.revision, entry.account, entry.text if entry.type == "put" else None) for entry in entries]
+    program.record("history", key, revision or 0, listed)
+    await program.sleep(0.05)
 
 
 async def _work_under(program, name, limit, lock):
@@ -146,12 +176,17 @@ async def cache(program):
 async def expire(program):
     """Poll until a key with a short TTL is gone."""
     key = f"brief/{program.name}"
-    revision = await program.result(program.client.put(key, "", ttl=3))
+    revision = written = await program.result(program.client.put(key, "", ttl=3))
     while True:
         if changes := await program.result(program.client.poll(key, revision=revision + 1)):
             revision = changes.revision
             if [event.type for event in changes.events] == ([] if changes.reset else ["delete"]):
-                return
+                break
+    if program.own_client:  # a key that expires while no coordinator is active has a deletion without a revision
+        while (entries := await program.result(program.client.history(key)))[0].revision == written:
+            await program.sleep(0.05)
+        assert (entries[0].type, bool(entries[0].revision)) in {("expire", True), ("delete", False)}, entries[:2]
+        assert (entries[0].account, entries[1].revision) == ("", written), entries[:2]
 
 
 async def attach_keys(program):
