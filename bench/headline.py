@@ -209,6 +209,15 @@ def _kv(folder: Folder) -> str:
     return markdown.table(("Measurement", "Tiercast", "etcd"), rows)
 
 
+def _kv_restart(folder: Folder) -> str:
+    figures, rows = measures.medians(folder.figures("kv-restart")), []
+    for request in ("get", "put"):
+        ours, theirs = (one for one in figures if one.figure == f"first_{request}_s")
+        ratio = ours.value / theirs.value
+        rows.append((f"Until the first {request}", f"{ours.value:.1f} s", f"{theirs.value:.1f} s", f"{ratio:.2f}"))
+    return markdown.table((figures[0].case.partition(", ")[2].capitalize(), "Tiercast", "etcd", "Ratio"), rows)
+
+
 def _python_clients(folder: Folder) -> str:
     values = {(one.case, one.figure): one.value for one in measures.medians(folder.figures("kv-python"))}
 
@@ -346,6 +355,7 @@ BLOCKS: Mapping[str, Callable[[Folder], str]] = {
     "memory": _memory,
     "kv": _kv,
     "kv-python": _python_clients,
+    "kv-restart": _kv_restart,
     "outbox-send": _outbox_send,
     "lines": _lines,
 }

@@ -76,6 +76,13 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     help="Measure the time from a put to the reload by `kv render` instead, and compare it with `etcdctl watch`.",
 )
 @click.option(
+    "--restart",
+    "restart_keys",
+    type=click.IntRange(1, 400_000),
+    metavar="KEYS",
+    help="Measure the restart of one member with this many keys instead, and compare it with etcd.",
+)
+@click.option(
     "--servers",
     type=click.IntRange(1, 5_000),
     default=1_000,
@@ -117,6 +124,7 @@ def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
+    restart_keys: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -128,6 +136,8 @@ def kv(  # noqa: PLR0913 one for each option
             result = runner.run(_published(servers, sites, changes))
         elif renders:
             result = runner.run(render.measure(changes))
+        elif restart_keys:
+            result = runner.run(_restarts(restart_keys))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
             result += [] if local_only else runner.run(_failovers(wanted, failovers))
@@ -171,6 +181,15 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
         with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
             result += await measure(pathlib.Path(directory), servers, changes)
     return result
+
+
+async def _restarts(keys: int) -> list[measures.Measure]:
+    systems.check_extra()
+    if shutil.which("etcd") is None:
+        raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
+    from bench.kv import restart  # noqa: PLC0415 it needs an extra
+
+    return await restart.measure(keys)
 
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import urllib.parse
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
 import grpc
@@ -37,6 +37,11 @@ class Client:
     async def put(self, key: bytes, value: bytes) -> None:
         """Write a key, and retry after a temporary error. Raises `UnseenError` for any other error."""
         await self._call(self._keys.Put, rpc_pb2.PutRequest(key=key, value=value))
+
+    async def put_all(self, keys: Iterable[bytes], value: bytes) -> None:
+        """Like `put`, for several keys in one transaction."""
+        puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value)) for key in keys]
+        await self._call(self._keys.Txn, rpc_pb2.TxnRequest(success=puts))
 
     async def get(self, key: bytes) -> bytes | None:
         """Read a key linearizably, and retry after a temporary error. Raises `UnseenError` for any other error."""

@@ -26,7 +26,7 @@ if [ "${1:-}" = quick ]; then
   growth="--servers 10,20,40 --sites 1,2,4 --document-sizes 1KiB,4KiB,16KiB --at-servers 20 --at-sites 2 --revisions 1"
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --events 50 --watchers 50 --changes 2 --failovers 0" store="--rounds 1 --seconds 0.1"
-  kv_python="--seconds 0.2 --members 1" outbox="--entries 200"
+  kv_python="--seconds 0.2 --members 1" kv_keys=1000 outbox="--entries 200"
   chain="--sites 3 --sites 5 --changes 1" branches="--branches 2 --changes 1 --idle-seconds 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
 else
@@ -34,7 +34,7 @@ else
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
-  kv_python="--seconds 2" outbox="--entries 10000"
+  kv_python="--seconds 2" kv_keys=300000 outbox="--entries 10000"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
   lines="--servers 100 --sites 10 --revisions 9 --line 80ms --line 80ms,256kbit --line 600ms,256kbit --line 600ms,256kbit,1%"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
@@ -53,6 +53,7 @@ section chain             chain $chain
 section footprint         footprint
 section kv                kv $kv
 section kv-python         kv --python $kv_python
+section kv-restart        kv --restart $kv_keys
 section outbox-send       outbox --part send --branches 1 $outbox
 section lines             lines $lines --peers etcd,nats
 section branches          chain $branches

@@ -119,9 +119,13 @@ class Etcd:
         ports = [port for port, _peer in self._ports.values()]
         return max(ports, key=lambda port: metric(port, "etcd_server_is_leader") or 0.0)
 
-    async def start(self) -> None:
+    async def launch(self) -> None:
+        """Start the members' processes, without waiting for them. After `close`, they use their earlier data."""
         for argv in self._argv:
             self._processes.append(await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL))
+
+    async def start(self) -> None:
+        await self.launch()
         first = self._ports["e0"][0]
         self._clients = [await client_group.reached(Client, first) for _ in range(CONNECTIONS)]
         async with asyncio.timeout(30):
@@ -145,6 +149,7 @@ class Etcd:
     async def close(self) -> None:
         for client in self._clients:
             client.close()
-        for process in self._processes:
+        while self._processes:
+            process = self._processes.pop()
             process.kill()
             await process.wait()

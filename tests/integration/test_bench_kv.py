@@ -8,7 +8,7 @@ import time
 import pytest
 
 from bench import measures, saved
-from bench.kv import load, local, python_client, systems
+from bench.kv import load, local, python_client, restart, systems
 from tests.support import installation
 
 pytestmark = pytest.mark.integration
@@ -82,3 +82,16 @@ def test_the_python_clients_are_compared_in_one_run() -> None:
         ratio = values[python_client.describe_case(f"tiercast against {peer}", 1), f"{row}_ratio"]
         assert min(ours, theirs) > 0
         assert ratio == pytest.approx(ours / theirs, rel=0.01)
+
+
+@pytest.mark.etcd
+def test_both_systems_are_restarted_with_their_keys(monkeypatch) -> None:
+    monkeypatch.setattr(restart, "ROUNDS", 1)
+    monkeypatch.setattr(restart, "SETTLE_S", 0.0)
+    found = asyncio.run(restart.measure(250))
+    assert [(one.case, one.figure) for one in found] == [
+        (f"{system}, restart with 250 keys", figure)
+        for system in (systems.LISTENER, "etcd")
+        for figure in ("first_get_s", "first_put_s")
+    ]
+    assert 0 < found[0].value <= found[1].value

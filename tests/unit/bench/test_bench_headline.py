@@ -49,6 +49,11 @@ LINES = tuple(
         ("nats", "80 ms", 100),
     )
 )
+RESTARTS = [
+    (f"{system}, restart with 1,000 keys", f"first_{request}_s", seconds)
+    for system, seconds in (("tiercast etcd listener", 3.0), ("etcd", 2.0))
+    for request in ("get", "put")
+]
 FULL = {("tiercast", "tls"): 777.0, ("etcd", "tls"): 1554.0, ("nats", "tls"): 518.0}
 
 
@@ -70,6 +75,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     save_chain(tmp_path)
     save_chain(tmp_path, file=headline.BRANCHES, figures=BRANCHES)
     save_chain(tmp_path, file="kv", figures=KV)
+    save_chain(tmp_path, file="kv-restart", figures=RESTARTS)
     save_chain(tmp_path, file="lines", figures=LINES)
     sends = (
         ("nats, 1 x 9", "branch_cpu_us_per_entry", 400),
@@ -98,6 +104,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| Get | 3 | 0.50 ms | 2.00 ms (0.25) | - |" in manual
     assert "| CPU time per put, one member, one client | 557 µs | - |" in manual
     assert "| Write outage after the leader is frozen | - | 1.2 s |" in manual
+    assert "| Until the first put | 3.0 s | 2.0 s | 1.50 |" in manual
     assert "| 600 ms, 256 kbit/s | 642 ms | - | 973 ms | - |" in manual
     assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
