@@ -205,6 +205,16 @@ def test_a_put_cannot_write_the_keys_of_a_server(system):
     assert started(system).put("seen/c1/x").code == "not_allowed"
 
 
+def test_the_history_has_the_account_of_every_put(system):
+    document = msgspec.structs.replace(builders.document(), schema="tiercast/2", keys=model.Keys(history=("@",)))
+    assert system.portal.call(system.world.apply, system.mic, document)[0] == ""
+    key, token = f"@{people_world.BRANCH}/x", system.new_token("eve", domain=people_world.BRANCH)
+    writers = [started(system, key=key), started(system, token, key)]
+    assert ([writer.put(key).code for writer in writers], system.handled) == (["", ""], [])
+    accounts = [entry["account"] for entry in system.request(V.KV_HISTORY, kv.ReadHistory(key=key))["entries"]]
+    assert accounts == [f"eve@{people_world.BRANCH}", "admin"] * 2
+
+
 def test_the_rate_limit_of_a_token_applies(system):
     writer = started(system, system.new_token("eve"))
     system.mic.ctx.kv.rates, system.mic.ctx.kv.pace = rate_limit.Buckets(), rate_limit.RateLimit(2, 1000.0)

@@ -4,12 +4,14 @@ import asyncio  # noqa: TID251 the server is an asyncio protocol
 import struct
 
 import anyio
+import msgspec
 import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator import limits
 from coordinator.api.etcd import client_certificates, http2, listener
 from coordinator.apitypes import base, kv, people
+from coordinator.config import model
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.support import rate_limit
@@ -169,21 +171,47 @@ async def test_the_next_request_after_the_end_of_a_token_is_rejected(system, end
     assert system.stored().value == b"v"
 
 
-async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(system):
+async def issue_certificate(system):
+    """Return a token of the account `app`, and the auth context of its certificate. The port then needs one."""
     await system.world.add(system.mic, "app", "operator")
     signing_request = certificates.signing_request(certificates.new_key(), "program").decode()
     wanted = people.CreateToken(name="app", scopes=("kv:/kv/app/:rw",), request_pem=signing_request)
     issued = (await system.world.ask(system.mic, V.TOKEN_CREATE, wanted))[1]
     system.port = listener.Listener(system.mic)
+    return issued, {client_certificates.AUTH_PROPERTY: [issued["certificate_pem"].encode()]}
+
+
+async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(system):
+    issued, auth_context = await issue_certificate(system)
     alone, with_token, without_certificate = system.client(""), system.client(), system.client()
-    for client in (alone, with_token):
-        client.server.auth_context = {client_certificates.AUTH_PROPERTY: [issued["certificate_pem"].encode()]}
+    alone.server.auth_context = with_token.server.auth_context = auth_context
     assert (await alone.statuses(put(), get()), system.handled) == ([OK, OK], [])
     assert await alone.statuses(put(b"other"), get(b"other")) == [DENIED] * 2
     assert await with_token.statuses(put(b"other")) == [OK]
     assert OK not in await without_certificate.statuses(put(), get())
     await system.world.ask(system.mic, V.TOKEN_REVOKE, people.RevokeToken(issued["id"]))
     assert await alone.statuses(put(), get()) + await with_token.statuses(put(), get()) == [DENIED] * 4
+
+
+async def test_the_history_has_the_account_of_every_put(system):
+    """Two accounts share a connection, as behind a proxy, and a third one has only a certificate."""
+    document = msgspec.structs.replace(builders.document(), schema="tiercast/2", keys=model.Keys(history=("app/",)))
+    admin, eve, shared = system.world.token.text, await system.new_token(), system.client()
+    _issued, auth_context = await issue_certificate(system)
+    assert (await system.world.apply(system.mic, document))[0] == ""
+    assert await shared.statuses(put(value=b"first")) == [OK]  # it may have to wait until the keys have been counted
+    program, started = system.client(""), []
+    program.server.auth_context = auth_context
+    for number, (client, token) in enumerate([(shared, eve), (shared, admin), (program, "")] * 2):
+        client.token = token
+        started.append((client, client.start(put(value=b"%d" % number))))
+    assert ([(await client.result(number))[0] for client, number in started], system.handled) == ([OK] * 6, [])
+    entries = (await system.world.ask(system.mic, V.KV_HISTORY, kv.ReadHistory(key="app/x")))[1]["entries"]
+    assert [(entry["value"], entry["account"]) for entry in reversed(entries)] == [
+        ("first", "admin"),
+        *zip("012345", ("eve", "admin", "app") * 2, strict=True),
+    ]
+    assert entries[0]["revision"] == system.stored().mod_revision
 
 
 async def test_a_coordinator_whose_term_has_ended_neither_writes_nor_reads(system, monkeypatch):
