@@ -26,14 +26,18 @@ _SORTS: Final[dict[int, Callable[[port.KeyValue], Any]]] = {
 
 
 def to_key_value(item: port.KeyValue, *, keys_only: bool = False) -> Any:
-    return kv_pb2.KeyValue(
-        key=spans.to_client_key(item.key),
-        value=b"" if keys_only else item.value,
-        create_revision=item.create_revision,
-        mod_revision=item.mod_revision,
-        version=item.version,
-        lease=item.lease,
-    )
+    return fill_key_value(kv_pb2.KeyValue(), item, keys_only=keys_only)
+
+
+def fill_key_value(pair: Any, item: port.KeyValue, *, keys_only: bool = False) -> Any:
+    """Fill in an empty `KeyValue` message, and return it. Assignments cost less than a constructor's keywords."""
+    pair.key = spans.to_client_key(item.key)
+    if not keys_only:
+        pair.value = item.value
+    pair.create_revision, pair.mod_revision, pair.version = item.create_revision, item.mod_revision, item.version
+    if item.lease:
+        pair.lease = item.lease
+    return pair
 
 
 def validate_range_request(request: Any) -> None:

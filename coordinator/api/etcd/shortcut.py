@@ -58,7 +58,10 @@ class _Shortcuts:
     def _to_range_response(self, items: single_keys.Items | None) -> Any:
         if items is None:
             return None
-        response = rpc_pb2.RangeResponse(kvs=map(ranges.to_key_value, items), count=len(items))
+        response = rpc_pb2.RangeResponse()
+        for item in items:
+            response.count = 1
+            ranges.fill_key_value(response.kvs.add(), item)
         service.set_header(self._ctx, response.header, self._replica.revision, self._replica.term)
         return response
 
