@@ -103,19 +103,19 @@ def _state(
     leases: list[tuple[bytes, mvcc.Lease]],
     sessions: list[tuple[bytes, mvcc.Session]],
 ) -> mvcc.State:
-    attached = sorted((mvcc.id_key(item.lease) + item.key, item.key) for item in items if item.lease)
+    keys, leased = [item.key for item in items], [item for item in items if item.lease]
+    attached = sorted((mvcc.id_key(item.lease) + item.key, item.key) for item in leased)
     attached_bytes: Counter[bytes] = Counter()
-    for item in items:
-        if item.lease:
-            attached_bytes[mvcc.id_key(item.lease)] += len(item.key) + len(item.value)
+    for item in leased:
+        attached_bytes[mvcc.id_key(item.lease)] += len(item.key) + len(item.value)
     return mvcc.State(
         revision=head.revision,
         compacted=head.compacted,
         level=head.level,
         sealed=head.sealed,
         counter=head.counter,
-        size_bytes=sum(len(item.key) + len(item.value) for item in items),
-        keys=tree.build((item.key, item) for item in items),
+        size_bytes=sum(map(len, keys)) + sum(len(item.value) for item in items),
+        keys=tree.from_lists(keys, items),
         leases=tree.build(leases),
         attached=tree.build(attached),
         attached_bytes=tree.build(sorted(attached_bytes.items())),

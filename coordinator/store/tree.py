@@ -10,6 +10,7 @@ Invariants:
 """
 
 import itertools
+import operator
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Generic, TypeVar
@@ -151,16 +152,18 @@ def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     """Build a tree from pairs whose keys are in strictly ascending order. Raises `ValueError` if the keys are not
     in that order.
     """
-    source = iter(pairs)
-    level: list[_Node[V]] = []
-    last = b""
-    size = 0
-    while chunk := tuple(itertools.islice(source, FAN_OUT)):
-        keys = [key for key, _value in chunk]
-        if any(a >= b for a, b in itertools.pairwise(keys)) or (level and keys[0] <= last):
-            raise ValueError("cannot build the tree: the keys are not in strictly ascending order")
-        last, size = keys[-1], size + len(keys)
-        level.append(_Leaf(keys, [value for _key, value in chunk]))
+    listed = list(pairs)
+    return from_lists([key for key, _value in listed], [value for _key, value in listed])
+
+
+def from_lists(keys: list[bytes], values: list[V]) -> Tree[V]:
+    """Like `build`, for the keys and their values in separate lists. No Python code runs for a single key."""
+    if any(map(operator.ge, keys, itertools.islice(keys, 1, None))):
+        raise ValueError("cannot build the tree: the keys are not in strictly ascending order")
+    size = len(keys)
+    level: list[_Node[V]] = [
+        _Leaf(keys[first : first + FAN_OUT], values[first : first + FAN_OUT]) for first in range(0, size, FAN_OUT)
+    ]
     while len(level) > 1:
         groups = [level[position : position + FAN_OUT] for position in range(0, len(level), FAN_OUT)]
         level = [_Branch([_first(child) for child in group[1:]], group) for group in groups]

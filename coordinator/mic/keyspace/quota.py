@@ -181,7 +181,7 @@ class Usage:
 
     def _reset(self, scan: port.Scan, key_leases: set[int]) -> None:
         items = history_recorder.with_prefix(scan.items, state_keys.KV)
-        self._sizes = {item.key: _size(item.key, item.value) for item in items}
+        self._sizes = {item.key: len(item.key) + len(item.value) for item in items}
         self.size_bytes = sum(self._sizes.values())
         self.published = self.by_site(self.published.sites)
         self.of_servers.recount(self._sizes)
@@ -294,7 +294,3 @@ class Reservation:
         """The leases to which the transaction may attach keys."""
         self.size_bytes = size_bytes
         self.revision = 0
-
-
-def _size(key: bytes, value: bytes) -> int:
-    return len(key) + len(value)
