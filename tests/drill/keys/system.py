@@ -85,9 +85,13 @@ class System(outage_system.System):
         self.run("apply", str(self.document), "--yes", "--wait", "none")
 
     def add_account(self, name):
-        """Add an operator, and return its token."""
-        self.run("admin", "add", name, "--role", "operator", "--no-password")
-        return self.run("admin", "token", "create", name).out.strip()
+        """Add an operator, and return its token. On a busy machine, the outcome of either command may be unknown."""
+
+        def create_token():
+            self.world.run("admin", "add", name, "--role", "operator", "--no-password")
+            return self.world.run("admin", "token", "create", name).out.strip()
+
+        return self.wait(create_token, f"a token of {name}")
 
     def wait(self, condition, what):
         """Return the first true result of a condition, whose requests may fail in the meantime."""
