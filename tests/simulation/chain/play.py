@@ -35,10 +35,9 @@ class Player:
         self._key = self._child = None
 
     def play(self, one):
-        key = (one.seed // scenario.SEEDS_PER_CHAIN, one.chain, one.branches)
-        if key != self._key:
+        if one.setup != self._key:
             self.close()
-            self._key = key
+            self._key = one.setup
             self._found(one)
         self._requests.write(msgspec.json.encode(one) + b"\n")
         self._requests.flush()

@@ -30,6 +30,11 @@ class Scenario(msgspec.Struct, frozen=True):
     favoured: tuple[str, ...] | None = None
     """If it is set, `generator` chooses the steps."""
 
+    @property
+    def setup(self):
+        """What decides the state before the first step. Consecutive scenarios that agree in it share one chain."""
+        return self.seed // SEEDS_PER_CHAIN, self.chain, self.branches
+
     def __str__(self):
         head = Step("chain", {"seed": self.seed, **_chosen(self.chain)})
         return "\n".join(map(str, (head, *(Step("branch", _chosen(one)) for one in self.branches), *self.steps)))
