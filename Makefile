@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo dist docs test test-slow test-system soak lint packages lock clean
+.PHONY: help demo dist docs test test-slow test-system test-servers soak lint packages lock clean
 
 PYTHON ?= python3
 # Only the command line sets VERSION, because many environments have a variable of this name.
@@ -14,6 +14,7 @@ PYTEST := $(BIN)/pytest --continue-on-collection-errors --dist loadscope
 QUICK := --files quick -m "not system"
 # One worker for each core, up to a limit, because every worker imports all selected tests.
 WORKERS := $(shell cores=$$(nproc); echo $$((cores < 6 ? cores : 6)))
+STORIES := tests/simulation/test_chain_stories.py
 INSTALLED := .venv/.installed
 COMPILED := .venv/.compiled
 COMPILED_QUICK := .venv/.compiled-quick
@@ -60,12 +61,22 @@ test:
 test-slow: $(INSTALLED)
 	@$(PYTEST) --numprocesses $$(($(WORKERS) + 1)) --files slow -m "not system"
 
-# System tests spend more time waiting than computing, so there are more workers than cores.
-test-system: packages $(COMPILED)
+# The stories of the simulation only compute, so they get the time in which the other tests and their set-up leave a core
+# idle. Linux divides the time among sessions first, so the stories need a session with a low priority of its own.
+test-system: $(COMPILED)
+	@report=$$(mktemp); \
+	setsid sh -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec nice -n 19 "$$@"' - \
+	  $(PYTEST) --numprocesses $(WORKERS) $(STORIES) >"$$report" 2>&1 & stories=$$!; \
+	trap 'rm -f "$$report"; [ -z "$$stories" ] || kill -- -$$stories' EXIT; \
+	failed=0; $(MAKE) --no-print-directory test-servers || failed=1; \
+	echo "waiting for $(STORIES)"; wait $$stories || failed=1; stories=; cat "$$report"; exit $$failed
+
+# These tests spend more time waiting than computing, so there are more workers than cores.
+test-servers: packages $(COMPILED)
 	@$(BIN)/python -m tests.support.release_builds & $(BIN)/python -m tests.support.etcd_releases; \
 	wait $$! || echo "the tests that install a release will fail" >&2
 	@echo "installing the release archive of this checkout"; $(BIN)/python -m tests.support.installation
-	@$(PYTEST) --numprocesses 5 -m system
+	@$(PYTEST) --numprocesses 5 -m system --ignore $(STORIES)
 
 # An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.
 soak: $(INSTALLED)
