@@ -12,7 +12,7 @@ from distribution import archive
 from tests.support import release_builds
 
 PRINTS_VERSION = "print(VERSION)"
-_WAITS_FOR_DISK = re.compile(r"_sync\(prefix\)|os\.fsync\(.*")  # which all other tests keep busy
+_WAITS_FOR_DISK = re.compile(r"_sync_file_system\(prefix\)|os\.fsync\(.*")  # which all other tests keep busy
 _MAIN = """import json, os, pathlib, sys
 VERSION, STATE = {version!r}, pathlib.Path(sys.prefix).parent.parent / "state.json"
 def main():
@@ -33,8 +33,9 @@ def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLAT
         ignore=shutil.ignore_patterns("__pycache__"),
     )
     for script in archive.SCRIPTS:
-        text = (archive._INSTALLER / script).read_text()
-        (top / script).write_text(_WAITS_FOR_DISK.sub("pass", text))
+        text, count = _WAITS_FOR_DISK.subn("pass", (archive._INSTALLER / script).read_text())
+        assert count or script not in {"install.py", "launcher.py"}, f"{script} has renamed what waits for the disk"
+        (top / script).write_text(text)
     index = json.loads(archive.write_index(top, version, [platform]))
     (top / "release.json").write_text(json.dumps(index | described))
     return top
