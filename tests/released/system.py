@@ -26,18 +26,27 @@ COMMAND_S = 180.0
 POLL_S = 0.25
 SETTLED_S = 180.0
 PRELOADED = (
+    "coordinator.cli.start",
+    "coordinator.cli.deferred",
     "coordinator.cli.main",
     "coordinator.cli.http.https",
     "coordinator.client.https",
     "coordinator.cli.commands.status",
     "coordinator.cli.commands.configuration.revisions",
+    "coordinator.cli.commands.configuration.apply",
+    "coordinator.cli.commands.configuration.rollout",
+    "coordinator.cli.commands.describe",
+    "coordinator.cli.commands.lists",
     "coordinator.cli.commands.login",
+    "coordinator.cli.commands.upgrade",
     "coordinator.cli.commands.keys.kv",
     "coordinator.runtime.server_commands.bootstrap",
     "coordinator.runtime.store.inspect",
     "nodeagent.main.commands",
     "cryptography.x509",
     "anyio",
+    "encodings.idna",
+    "locale",
 )
 """Modules that most commands need; a program without one of them loads it under its own name."""
 
@@ -61,11 +70,11 @@ class Ran(NamedTuple):
         return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {text}"
 
 
-def until(poll: Callable[[], _Found], what: str, within_s: float = SETTLED_S) -> _Found:
+def until(poll: Callable[[], _Found], what: str, within_s: float = SETTLED_S, pause_s: float = POLL_S) -> _Found:
     """Return the first true result of `poll`. Raises `WrongError` with the last problem after the timeout."""
     try:
         return conditions.until(
-            poll, what, within_s, pause_s=POLL_S, ignoring=(WrongError, OSError, ValueError, KeyError)
+            poll, what, within_s, pause_s=pause_s, ignoring=(WrongError, OSError, ValueError, KeyError)
         )
     except conditions.NotReachedError as error:
         raise WrongError(str(error)) from error

@@ -19,6 +19,8 @@ ADDRESSES = {
     "b1": "127.0.73.1",
     "d1": "127.0.74.1",
 }
+UPGRADE_POLL_S = 1.0
+"""Each poll costs a command, while the servers need the processor for their installations."""
 NEW_KEY = (
     (
         "coordinator/config/model.py",
@@ -129,7 +131,7 @@ def wait_for_upgrade(running, server):
             raise system.WrongError(f"{row}; {system.problems(running.root)}")
         return True
 
-    system.until(is_current, f"{server} runs the new version", 300)
+    system.until(is_current, f"{server} runs the new version", 300, UPGRADE_POLL_S)
 
 
 @pytest.mark.parametrize("release", release_builds.UPGRADABLE, ids=str)
@@ -175,7 +177,7 @@ def wait_for_old_workers(running, server, expected):
             raise system.WrongError(f"{row}; {system.problems(running.root)}")
         return True
 
-    system.until(are_listed, f"{server} has the old worker processes {expected}", 300)
+    system.until(are_listed, f"{server} has the old worker processes {expected}", 300, UPGRADE_POLL_S)
 
 
 def wait_for_starts(running, server, expected):

@@ -22,6 +22,13 @@ LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 """Optional packages that would double the time of every transfer."""
 UPGRADABLE = (releases.V0_4, releases.V0_5, releases.V0_7)
 """The releases that upgrade themselves while a branch is offline. Release 0.6.0 has a test of its own."""
+_BUILD_QUICKLY = """
+from distribution import archive, wheels
+wheels.EXTRAS = ("speed",)
+if archive.write.__defaults__:  # the level of compression, from 0.5.0 on
+    archive.write.__defaults__ = (1,)
+import distribution.__main__
+"""
 
 
 def download_wheels():
@@ -61,8 +68,7 @@ def released(release, python=PYTHON):
             source = ["git", "-C", CHECKOUT, "archive", release.commit, "--", ".", ":!tests"]
             subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
             shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
-            script = "from distribution import wheels; wheels.EXTRAS = ('speed',); import distribution.__main__"
-            command = [sys.executable, "-c", script, "--pythons", version]
+            command = [sys.executable, "-c", _BUILD_QUICKLY, "--pythons", version]
             subprocess.run(command, cwd=name, stdout=subprocess.DEVNULL, check=True)
             pathlib.Path(name, "dist", path.name).replace(path)
     return path
