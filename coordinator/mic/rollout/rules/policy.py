@@ -76,6 +76,8 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a compatibility mode asks for the behaviour of release 0.2.0."""
     affects_service: bool = True
     """Whether the change affects a server that already runs a role."""
+    only_equips_new_servers: bool = False
+    """Whether a joint change gives servers their first roles and affects no other server, as a new branch does."""
     restores_untried: bool = False
     """Whether the change is a rollback to a revision with a release that is waiting, and that no server has started."""
     implies_keep: bool = False
@@ -380,4 +382,6 @@ def _respects_windows(given: _Inputs) -> bool:
         return True
     if given.schedule_override:
         return False
+    if given.situation.only_equips_new_servers:
+        return True
     return given.kind in {Kind.ROTATION, Kind.REFRESH} or maintenance_windows.has_site_windows(given.document)

@@ -101,3 +101,18 @@ def test_the_table_has_a_row_for_each_command():
 async def test_a_command_has_the_documented_result_during_each_kind_of_release(command):
     results = {name: await result_of(COMMANDS[command], await start()) for name, start in RELEASES.items()}
     assert results == documented_results()[command]
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_a_new_branch_leaves_a_release_waiting_for_the_window_of_its_option(is_paused):
+    system = await System().start(is_paused=is_paused, **NIGHT)
+    teams = system.teams
+    assert (await COMMANDS["A new branch"](system))[0] == ""
+    await teams.run(4)
+    if is_paused:
+        await teams.open_windows("shop")
+        await teams.steer("resume")
+        await teams.run(4)
+    assert teams.versions("shop") == "1 1"
+    await teams.open_windows("shop")
+    assert teams.versions("shop") == "2 2"
