@@ -194,9 +194,11 @@ def warnings(
     plan: transition.Plan,
 ) -> Iterator[transition.RuleWarning]:
     """Yield a warning if default stages cannot protect a change, if a new site has to wait for the stages, or if the
-    stages or windows can separate a caller from its callee.
+    stages, the windows or a failure can separate a caller from its callee.
     """
     for message in () if plan.refusals else windows.call_warnings(ctx, policy, document, plan.difference):
+        yield transition.RuleWarning("rollout", message)
+    for message in windows.fallback_warnings(ctx.state.expanded, policy, document, plan.difference):
         yield transition.RuleWarning("rollout", message)
     if not policy.stages or plan.refusals or not (members := affected_servers(ctx, document, plan.difference)):
         return

@@ -245,6 +245,27 @@ def call_warnings(
         )
 
 
+def fallback_warnings(
+    active: expansion.Expanded, rules: rollout_record.Policy, document: model.Document, difference: diff.Difference
+) -> Iterator[str]:
+    """Yield a warning if a change alters a port that another application calls, and a failure would not revert it. The
+    failed program would fall back to its old port, while its callers keep the new one.
+    """
+    is_optional = rules.origins.get("auto_revert") is rollout_record.PolicyValueSource.DEFAULT
+    if rules.confirm_s or rules.kind or not is_optional:
+        return
+    ports = {one.role: references.port(one.placed.type, one.placed.params) for one in difference.roles if one.placed}
+    if calls := {
+        f"{caller.name} calls {callee.name}"
+        for caller, callee in changed_calls(active, document, difference)
+        if ports.get(callee.name) not in {None, references.port(callee.type, callee.params)}
+    }:
+        yield (
+            f"another application calls a port that changes: {wording.listing(sorted(calls))}; if the called program "
+            "fails, it returns to its old port while the callers keep the new one; to revert both, add --auto-revert"
+        )
+
+
 def _window_of_role(active: model.Document, document: model.Document, role: expansion.PlacedRole) -> tuple[str, str]:
     """Return the application of an active role, and the window in which the role starts the change to `document`."""
     name, site = applications.of_role(active, role.name), names.SiteName(role.site or "")

@@ -67,3 +67,22 @@ async def test_a_change_with_a_window_warns_about_a_second_instance(monkeypatch)
     code, response = await teams.apply(changed, dry_run=True, **two_teams.NIGHT)
     assert code == "", response
     assert any("(north-signs calls north-shop)" in one and "standby_on" in one for one in response["warnings"])
+
+
+@pytest.mark.parametrize(
+    ("port", "change", "options", "warns"),
+    [
+        (9001, {}, {}, True),
+        (9001, {}, two_teams.NIGHT, True),
+        (9001, {}, {"auto_revert": True}, False),
+        (9001, {"rollout": {"auto_revert": True}}, {}, False),
+        (9001, {}, {"confirm_s": 60.0}, False),
+        (9000, {"variables": {"region": "us"}}, {}, False),
+    ],
+)
+async def test_a_new_port_of_a_called_program_suggests_an_automatic_revert(port, change, options, warns):
+    teams = await two_teams.Teams().open(source(9000, "shop"))
+    code, response = await teams.apply(source(port, "shop", change), dry_run=True, **options)
+    assert code == "", response
+    found = [one for one in response["warnings"] if "add --auto-revert" in one]
+    assert ["north-signs calls north-shop" in one for one in found] == [True] * warns
