@@ -16,6 +16,7 @@ def play(seed: int, _base: pathlib.Path) -> rounds.Round:
         "sequences": progress["sequences"],
         "combinations": sum(map(len, progress["coverage"]["tried"].values())),
         rounds.CPU_S: progress["cpu_s"],
+        **progress["checks"],
         **{f"excused by {limit}": count for limit, count in progress["exemptions"].items()},
     }
     outcomes = [finding["outcome"] for finding in progress["findings"].values()]

@@ -19,6 +19,7 @@ SUITES: Final = {
     "raft-old-disks": "tests.soak.raft:OLD_DISKS",
     "store-outages": "tests.soak.raft:OUTAGES",
     "chain-seeds": "tests.soak.chain_seeds:SUITE",
+    "ordinary-days": "tests.soak.ordinary_days:SUITE",
     "simulations": "tests.soak.marked_tests:SIMULATIONS",
     "tree": "tests.soak.tree:SUITE",
     "outages": "tests.soak.outages:SUITE",

@@ -3,6 +3,7 @@
 - `scenario` reads and writes a chain and a list of steps as text, and `shapes` draws the chain of a seed.
 - `generator` chooses steps while a chain runs, and `search` enumerates short sequences of them.
   Both begin in one of the states of `starts`.
+- `ordinary_days` writes long stories of everyday work.
 - `vocabulary` lists the keys and options that the generator draws.
 - `registry` lists the steps that exist. They are defined in `actions`, with one file per family.
 - `world` has the servers and the operator's command line, and `document` builds the operator's document.

@@ -15,7 +15,7 @@ import msgspec
 import coordinator
 import nodeagent
 from coordinator.host import role_types
-from tests.simulation.chain import mutation, planted, play, registry, scenario, search, shrink
+from tests.simulation.chain import mutation, ordinary_days, planted, play, records, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
 from tests.support import seeds
 
@@ -39,6 +39,7 @@ def main():
         metavar="SECONDS",
         help="search for this much CPU time, from a new seed unless one is given",
     )
+    parser.add_argument("--days", type=int, help="play each seed as a story of this many ordinary days")
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
     parser.add_argument(
         "--plant",
@@ -70,7 +71,7 @@ def main():
         file=sys.stderr,
     )
     if options.detail or len(outcomes) > 1:
-        _print_exemptions(sum((collections.Counter(one.exemptions) for one in outcomes), collections.Counter()))
+        _print_unchecked(*outcomes)
     return 1 if failed else 0
 
 
@@ -93,7 +94,7 @@ def _search(options):
         f"in {progress.cpu_s:.0f} s of CPU",
         file=sys.stderr,
     )
-    _print_exemptions(collections.Counter(progress.exemptions))
+    _print_unchecked(progress)
     return 1 if progress.findings else 0
 
 
@@ -111,9 +112,20 @@ def _search_for_planted_bugs(options):
     return 1 if "" in found else 0
 
 
-def _print_exemptions(counts):
-    for limit, count in counts.most_common():
+def _print_unchecked(*results):
+    """Print the exemptions of some outcomes or of a search, and how often each optional check was switched off."""
+    exemptions, checks = (
+        sum((collections.Counter(getattr(one, field)) for one in results), collections.Counter())
+        for field in ("exemptions", "checks")
+    )
+    for limit, count in exemptions.most_common():
         print(f"{count:7} excused by {limit}", file=sys.stderr)
+    for check in (records.DELAYS, records.ROLLBACK_TARGET):
+        own = {key: count for key, count in checks.most_common() if key.startswith(check)}
+        total = sum(own.values())
+        print(f"{check} was off in {total - own.pop(check, 0)} of {total} evaluations", file=sys.stderr)
+        for key, count in own.items():
+            print(f"{count:7} {key.removeprefix(f'{check} ')}", file=sys.stderr)
 
 
 def _print_failure(name, outcome):
@@ -144,7 +156,8 @@ def _scenarios(options):
         first, _, last = word.partition("-")
         if first.isdecimal():
             for seed in range(int(first), int(last or first) + 1):
-                yield f"seed {seed}", scenario.generate(seed, options.favoured)
+                story = options.days and scenario.parse(ordinary_days.story(seed, options.days))
+                yield f"seed {seed}", story or scenario.generate(seed, options.favoured)
         elif word in planted.STORIES:
             yield word, scenario.parse(planted.STORIES[word])
         elif "branch name=" in word:

@@ -9,6 +9,7 @@ import pytest
 
 ROOT = pathlib.Path(__file__).parents[3]
 STORIES = ROOT / "tests/simulation/chain/stories"
+KNOWN = ROOT / "tests/simulation/chain/known"
 
 
 def simulate(*arguments):

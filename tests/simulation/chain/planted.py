@@ -15,6 +15,7 @@ from coordinator.mic.backup import memberships
 from coordinator.mic.request import rollout_history
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import starting
+from coordinator.mic.rollout.actions import controller
 from coordinator.mic.rollout.planning import policy_inputs, strategy
 from coordinator.mic.rollout.reports import running_versions
 from coordinator.mic.rollout.rules import decide, policy
@@ -97,6 +98,17 @@ def canaries_are_expected_on_the_active_revision():
 @bug(stored("revert_to_a_broken_release"))
 def program_falls_back_to_an_unconfirmed_release():
     replace(follower.Follower, "_is_unconfirmed", returning(False))
+
+
+@bug(stored("pause_leaves_the_stages_of_the_other_application_running"))
+def pause_delays_the_other_application():
+    reconcile = controller._reconcile
+
+    async def wait_for_pauses(ctx):
+        others = (one.in_progress for name, one in ctx.root.state.tracks.items() if name != ctx.track)
+        return controller.POLL_S if any(one and one.is_halted for one in others) else await reconcile(ctx)
+
+    replace(controller, "_reconcile", wait_for_pauses)
 
 
 # --- standby groups -------------------------------------------------------------------------------------------------

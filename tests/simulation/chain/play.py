@@ -167,6 +167,7 @@ def attempt(act, run):
     outcome.digest, outcome.cpu_s = run.story.digest.hexdigest(), time.process_time()
     outcome.steps, outcome.simulated_s = len(run.steps), KERNEL.now - kernel.BOOTED_AT
     outcome.scenario, outcome.exemptions = str(run), dict(run.world.records.exemptions)
+    outcome.checks = dict(run.world.records.checks)
     return outcome
 
 

@@ -5,8 +5,12 @@ experienced. Times are the kernel's seconds, and `wall` is the time of day.
 import collections
 import copy
 import math
+import re
 
 import msgspec
+
+DELAYS, ROLLBACK_TARGET = "the check of delays between applications", "the check of a rollback's target"
+"""The checks that can judge only some situations; see `Records.can_check`."""
 
 
 class BrokenPromiseError(Exception):
@@ -32,6 +36,7 @@ class Outcome(msgspec.Struct):
     scenario: str = ""
     """The chain and the steps that had begun, as text."""
     exemptions: dict[str, int] = {}
+    checks: dict[str, int] = {}
 
 
 class Request(msgspec.Struct, eq=False, kw_only=True):
@@ -56,6 +61,17 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     forecast: dict | None = None
     parts: dict = {}
     """For each team that the request may concern, the document and the programs as that team sees them."""
+    records: "Records"
+
+    def announces(self, pattern):
+        """Return whether the command has printed a phrase. A wrong result passes if the product announces it, so
+        each match counts as an exemption.
+        """
+        return bool(re.search(pattern, self.output)) and self.believe(f'"{pattern}"')
+
+    def believe(self, subject):
+        """Count that a check takes the product's word for something about this request, and return True."""
+        return self.records.excuse(f"the product's own message: {subject}", self.number)
 
     def option(self, name):
         """Return the value of an option, or else its default from the document's `rollout` section."""
@@ -63,8 +79,8 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
             rest = self.words[self.words.index(f"--{name}") + 1 :]
             return rest[0] if rest and not rest[0].startswith("--") else True
         if name == "replace":  # the setting has an effect only if the plan says so
-            return "this change replaces" in self.output or None
-        if name == "auto-revert" and "this change is reverted" in self.output:  # even an urgent pin keeps it
+            return self.announces("this change replaces") or None
+        if name == "auto-revert" and self.announces("this change is reverted"):  # even an urgent pin keeps it
             return True
         is_hurried = "--now" in self.words or "--urgent" in self.words
         if (is_hurried and name != "keep-per") or self.kind not in {"apply", "rotate"}:
@@ -188,17 +204,24 @@ class Records:
         """The acknowledged outbox entries, in the order in which they were sent."""
         self.exemptions = collections.Counter()
         self._exemptions = set()
+        self.checks = collections.Counter()
 
     def excuse(self, limit, case=None):
         """Count a case that a check has passed over because of a limit of its promise, and return True.
 
-        `limit` is the promise's ID and a phrase from its section of docs/reference/limits-of-promises.md. A check that
-        evaluates the same case repeatedly passes `case`, so that the case counts once.
+        `limit` is the promise's ID and a phrase from its section of docs/reference/limits-of-promises.md. Only
+        `Request.believe` passes another text. A check that evaluates the same case repeatedly passes `case`, so that
+        the case counts once.
         """
         if case is None or (limit, case) not in self._exemptions:
             self._exemptions.add((limit, case))
             self.exemptions[limit] += 1
         return True
+
+    def can_check(self, check, obstacle):
+        """Count an evaluation of a check, and return whether the check is on. An `obstacle` switches it off."""
+        self.checks[f"{check} because of {obstacle}" if obstacle else check] += 1
+        return not obstacle
 
     def has_failing_programs(self):
         """Return whether a program has been given a reason to fail, apart from the disturbances."""

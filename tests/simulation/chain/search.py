@@ -43,6 +43,7 @@ class Progress(msgspec.Struct):
     coverage: generator.Coverage = msgspec.field(default_factory=generator.Coverage)
     findings: dict[str, Finding] = {}
     exemptions: dict[str, int] = {}
+    checks: dict[str, int] = {}
     starts: dict[str, int] = {}
     chains: int = 0
     sequences: int = 0
@@ -129,6 +130,7 @@ class Search:
             self._counted_s = 0.0
             self._run = self._run or play.Run(*arguments, self._file.parent)
             self._run.world.records.exemptions.clear()
+            self._run.world.records.checks.clear()
             self._note(play.attempt(lambda: act(*arguments), self._run))
             self._save()
 
@@ -141,6 +143,7 @@ class Search:
     def _note(self, outcome):
         counts = collections.Counter(self.progress.exemptions) + collections.Counter(outcome.exemptions)
         self.progress.exemptions = dict(counts)
+        self.progress.checks = dict(collections.Counter(self.progress.checks) + collections.Counter(outcome.checks))
         if not outcome.promise:
             return
         self._count_time()

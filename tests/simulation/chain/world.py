@@ -174,6 +174,7 @@ class World:
             at=KERNEL.now,
             document=wanted,
             programs=document.programs(wanted, secrets),
+            records=self.records,
         )
         applications.assign(self.records, request)
         self.records.requests.append(request)

@@ -2,7 +2,7 @@
 
 from tests.simulation.chain import document, registry, teams
 from tests.simulation.chain.actions import changes, hotfixes
-from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.chain.records import ROLLBACK_TARGET, BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
 FILES = ("section", "section", "whole")
@@ -105,6 +105,28 @@ def change_port(world, file, options, release):
     changes.apply(world, lambda edited: document.set_shop_port(edited, port), f"{scope} {options}", release)
 
 
+@registry.action(weight=0, options=("",))
+def change_port_with_broken_release(world, options):
+    """For stories: the shop moves to another port in a release that crashes."""
+    port, set_version = document.SHOP_PORT + world.number, changes.set_version(world)
+
+    def edit(wanted):
+        set_version(wanted)
+        document.set_shop_port(wanted, port)
+
+    changes.apply_broken(world, "version", edit, options, noticed=1)
+
+
+@registry.action(weight=0, site=registry.site)
+def expect_working_calls(world, site):
+    """Each sign of a site must call a port on which its shop listens."""
+    serving = [run for run in world.records.running() if run.site == site and run.serves(KERNEL.now)]
+    listening = {(run.server, run.port) for run in serving if run.program == "shop"}
+    signs = [run for run in serving if run.program == "sign"]
+    if lost := [run.role for run in signs if (run.port_server, run.port) not in listening]:
+        raise BrokenPromiseError("P14", f"no shop listens on the port that {', '.join(lost)} calls")
+
+
 @registry.action(weight=0, site=registry.site, ports=("0",))
 def expect_ports(world, site, ports):
     """`ports` lists the changes that have set the ports of a site's shops and signs, in ascending order."""
@@ -155,7 +177,10 @@ def undo_application(world, what, team):
         return
     if what == "rollback":
         words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
-        changes.check_possible(world.request("rollback", (*words, *_application(world, team))))
+        result = world.request("rollback", (*words, *_application(world, team)))
+        changes.check_possible(result)
+        if result.status == 0:
+            world.records.can_check(ROLLBACK_TARGET, "`--app`, for which the checker knows no target")
     elif what == "abort":
         changes.check_possible(changes.request_abort(world, *_application(world, team)))
     else:

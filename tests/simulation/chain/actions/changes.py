@@ -5,14 +5,14 @@ import re
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import observing
 from tests.simulation.chain.promises import applications, changes, releases, rollbacks
-from tests.simulation.chain.records import BrokenPromiseError, Steering
+from tests.simulation.chain.records import ROLLBACK_TARGET, BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
 
 ROLLOUT_S = 900.0
 SHORTEST_WINDOW_S = 7200
 
 
-def _set_version(world):
+def set_version(world):
     number = world.number
     world.upload(number)
     return lambda wanted: wanted["variables"].update(version=str(number))
@@ -20,19 +20,19 @@ def _set_version(world):
 
 def apply(world, edit, options, release=0):
     """Apply an edit, and with `release` a new release together with it."""
-    edits = (edit, _set_version(world)) if release else (edit,)
+    edits = (edit, set_version(world)) if release else (edit,)
     return world.apply(lambda wanted: [one(wanted) for one in edits], options)
 
 
 @registry.action(weight=5, often=lambda _draw: 0.7, options=registry.options)
 def release(world, options):
-    world.apply(_set_version(world), options)
+    world.apply(set_version(world), options)
 
 
 @registry.action(weight=3, options=registry.options, noticed=(1, 1, 0))
 def release_broken(world, options, noticed):
     """The shop of this release crashes. Once the operator has noticed, no further change has the release."""
-    apply_broken(world, "version", _set_version(world), options, noticed)
+    apply_broken(world, "version", set_version(world), options, noticed)
 
 
 def apply_broken(world, variable, edit, options, noticed):
@@ -73,7 +73,7 @@ def scale_shops(world, server, options):
 
 @registry.action(weight=1, options=registry.options, seconds=(3, 20), then=("--prepared", "--prepared", "--withdraw"))
 def prepare(world, options, seconds, then):
-    if world.apply(_set_version(world), "--prepare", "prepare").status == 0:
+    if world.apply(set_version(world), "--prepare", "prepare").status == 0:
         world.wait(seconds)
         words = ("--wait", "none", *options.split()) if then == "--prepared" else ()
         world.request("apply" if words else "prepare", ("apply", then, "--yes", *words))
@@ -94,7 +94,8 @@ def roll_back(world, words):
     expected = rollbacks.expected_target(world.records) if _has_plain_history(world) else None
     is_clear = expected is not None and observing.is_active(world, requests[-1].document)
     result = world.request("rollback", words)
-    if is_clear and result.status == 0:
+    obstacle = "" if is_clear else "stages, undos, failures or overlapping changes in the history"
+    if result.status == 0 and world.records.can_check(ROLLBACK_TARGET, obstacle):
         active = (one for one in reversed(requests[:-1]) if observing.is_active(world, one.document))
         if (found := next(active, expected)).number < expected.number:
             raise BrokenPromiseError(
@@ -114,7 +115,7 @@ def _has_plain_history(world):
     have_steps = any(one.option("stages") or one.option("by") for one in later)
     have_steps = have_steps or any(map(changes.is_migration, later))
     is_undone = any(map(changes.can_undo, later))
-    is_same = later[-1].document == later[-2].document or "only the source text differs" in later[-1].output
+    is_same = later[-1].document == later[-2].document or later[-1].announces("only the source text differs")
     return are_applies and not (have_steps or is_undone or is_same)
 
 

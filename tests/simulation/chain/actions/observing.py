@@ -11,6 +11,7 @@ from tests.simulation.chain.promises import (
     addresses,
     applications,
     customers,
+    delays,
     problems,
     releases,
     service,
@@ -70,7 +71,7 @@ def _is_at_rest(records, since):
     if now - max([since, *moments]) < REST_S:
         return False
     lacks_fix = any(any(releases.missing_fixes(own, now)) for own in applications.views(records))
-    if customers.is_switching(records, now) or lacks_fix or any(applications.delayed(records, now, KERNEL.wall)):
+    if customers.is_switching(records, now) or lacks_fix or delays.is_any_release_due(records, now, KERNEL.wall):
         return False
     is_taking_over = service.without_active(records, now) and len(records.disturbed(now)) == 1
     return not is_taking_over and not any(addresses.misdirected(records, now))

@@ -1,7 +1,8 @@
 """Checks the promises of docs/reference/promises.md against the records.
 
 The checker imports nothing from the product. It may excuse a case only if that page names the case as a limit, and
-calls `Records.excuse` to count the case.
+calls `Records.excuse` to count the case. A check that has to believe a command's output reads it with
+`Request.announces`, which counts an exemption too.
 """
 
 from tests.simulation.chain.promises import (
@@ -11,6 +12,7 @@ from tests.simulation.chain.promises import (
     customers,
     data,
     deadlines,
+    delays,
     forecasts,
     freezes,
     releases,
@@ -88,7 +90,7 @@ class Checker:
             releases.check_fixes(own, now)
         releases.check_blame(self._records, sight.rollout)
         calls.check(self._records, sight.servers, sight.rollout, now)
-        applications.check_delays(self._records, now, wall)
+        delays.check(self._records, now, wall)
         for own in applications.by_forecasts(self._records):
             forecasts.check_stops(own)
             customers.check_stops(own)

@@ -2,7 +2,7 @@
 
 Each team's programs are checked against a *view* of the records, which lacks everything that was done only to the other
 team's application. A restart, a revert or an ignored pause that the other team has caused therefore breaks P2, P3 or
-P12. This module builds the views, and checks for delays.
+P12. This module builds the views, and `delays` checks that no release waits for the other team.
 """
 
 import copy
@@ -18,7 +18,6 @@ from tests.simulation.chain.records import BrokenPromiseError
 PROGRAMS = {teams.SHOP: "shop", teams.SIGNS: "sign"}
 SYSTEM_WIDE = frozenset({"--confirm", "--prepare", "--prepared", "--withdraw"})
 """The options with which a change takes part in every application's releases."""
-PROMPT_S = 60.0  # the turns of a site's replicas, or the time to reconnect after a fault
 
 
 def assign(records, request):
@@ -79,7 +78,7 @@ def note_progress(request, output):
 
 def ignores_shared_part(request):
     """Return whether `--app` has applied one section of a file whose shared part is not active, as after an undo."""
-    return bool(re.search("the file also differs in: .*the part outside `applications`", request.output))
+    return request.announces("the file also differs in: .*the part outside `applications`")
 
 
 def use_active_timing(request, active):
@@ -109,7 +108,7 @@ def _site_window(source, name):
 def note_result(records, request):
     """Check the response to a request. Only the response shows whether the change is a migration, or is no change."""
     _check_accepted(records, request)
-    if "is a joint release, so it continues for all of its applications" in request.output:
+    if request.announces("is a joint release, so it continues for all of its applications"):
         _drop_replace(request)
     concerns_all = changes.is_migration(request) or _repeats_document_with_now(request)
     if request.parts and (concerns_all or _withdraws_joint_release(request)):
@@ -117,9 +116,9 @@ def note_result(records, request):
             _include(request, team)
     if request.parts and (hurried := _team_hurried_by_repeat(records, request)):
         _include(request, hurried)
-    if "a team cannot undo more than its own section" in request.output and teams.SIGNS in request.parts:
+    if teams.SIGNS in request.parts and request.announces("a team cannot undo more than its own section"):
         request.parts[teams.SIGNS][0]["rollout"].pop("auto_revert", None)
-    if "are released, paused and undone together" in request.output:
+    if request.announces("are released, paused and undone together"):
         _share_safeguards(request)
 
 
@@ -127,14 +126,14 @@ def _drop_replace(request):
     """A change of one section has left a staged joint release running. If it could not wait, it has passed that
     release.
     """
-    is_urgent = "passes it as an urgent change" in request.output
+    is_urgent = request.announces("passes it as an urgent change")
     dropped = {"--replace", "--now", "--urgent"} if is_urgent else {"--replace"}
     request.words = [word for word in request.words if word not in dropped] + ["--urgent"] * is_urgent
 
 
 def _withdraws_joint_release(request):
     """Return whether a request has taken the change of a staged joint release back, which concerns both teams."""
-    return "--replace" in request.words and "which is a joint release, so its part for" in request.output
+    return "--replace" in request.words and request.announces("which is a joint release, so its part for")
 
 
 def _repeats_document_with_now(request):
@@ -158,7 +157,7 @@ def _team_hurried_by_repeat(records, request):
         for group in (request.forecast or {}).get("restarts", ())
         if group["cause"] != "waiting"
     }
-    return hurried.pop() if len(hurried) == 1 else ""
+    return hurried.pop() if len(hurried) == 1 and request.believe("the forecast hurries one application") else ""
 
 
 def _share_safeguards(request):
@@ -286,11 +285,8 @@ def _may_cover(request, forecast, program):
     return not covered or teams.application_of(request.document, program) in covered
 
 
-# --- delays -----------------------------------------------------------------------------------------------------------
-
-
-def _is_unhindered(records):
-    """Return whether nothing that was done to a team's own application can hold back its next change."""
+def _has_never_waited(records):
+    """Return whether nothing that was done to a team's own application can have left a rollout in progress."""
     requests = records.accepted()[1:]
     has_brakes = any(one.option(name) for one in requests for name in ("stages", "by", "auto-revert"))
     is_held = records.has_failing_programs() or records.sales or records.freezes or records.steerings
@@ -301,39 +297,14 @@ def _is_unhindered(records):
     return are_simple and not (has_brakes or is_held)
 
 
-def delayed(records, now, wall, calm_s=0.0):
-    """Yield each program that lacks its team's newest release, although it could have had it for `calm_s`."""
-    for own in views(records) if _are_separate(records) else ():
-        last = own.accepted()[-1]
-        since = max([last.at, *(at for at, _ in own.walls)])
-        if since + calm_s > now or not _is_unhindered(own) or own.disturbed(since - PROMPT_S):
-            continue
-        for run in own.running():
-            wanted = changes.value_in(last, run.role, "version")
-            is_behind = run.program == own.program and wanted not in {None, run.settings["version"]}
-            if is_behind and _is_due(own, run, (wall - calm_s, wall)):
-                yield run, wanted
-
-
-def _is_due(records, run, walls):
-    owed = [one for one in records.accepted() if one.number > run.settings["version"]]
-    periods = filter(None, (windows.window_of(one, run.site) for one in owed))
-    return all(windows.is_open_at(records, run.site, period, wall) for period in periods for wall in walls)
-
-
-def check_delays(records, now, wall):
-    for run, wanted in delayed(records, now, wall, PROMPT_S):
-        raise BrokenPromiseError("P14", f"{run} still lacks release {wanted}, which nothing of its own holds back")
-
-
 def _check_accepted(records, request):
     """A change of one application is not rejected because of the other application's rollout."""
     if not request.is_refused or len(request.parts) != 1 or "in progress" not in request.output:
         return
-    if any(map(_is_system_wide, records.requests)) or "migration" in request.output:
+    if any(map(_is_system_wide, records.requests)) or request.announces("migration"):
         records.excuse("P14: concern the whole system")
         return
     own = _restricted(records, next(iter(request.parts)))
     has_windows = any(windows.window_of(one, site) for one in own.accepted() for site in one.document["sites"])
-    if request.kind == "apply" and _is_unhindered(own) and not has_windows:
+    if request.kind == "apply" and _has_never_waited(own) and not has_windows:
         raise BrokenPromiseError("P14", f"the other application's rollout blocks a change: {request.output}")

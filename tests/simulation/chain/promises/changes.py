@@ -57,7 +57,7 @@ def asking_after_loss(records, role, setting, old, new):
     listing = [one for one in requests if line.search(one.output)]
     restores = (one.number for one in records.accepted() if one.kind == "restore")
     first = (next((one for one in listing if requests[0].number < number < one.number), None) for number in restores)
-    return list(filter(None, first))
+    return [one for one in first if one and one.believe("the plan lists a change that a restore has lost")]
 
 
 def undoing(records, role, setting, old, new):
@@ -89,7 +89,7 @@ def is_plain(request):
 
 
 def is_migration(request):
-    return bool(re.search(MIGRATION_ID, request.output))
+    return bool(re.search(MIGRATION_ID, request.output)) and request.believe("the change is a migration")
 
 
 def is_unchanged(request):
@@ -99,7 +99,8 @@ def is_unchanged(request):
     response, _ = json.JSONDecoder().raw_decode(request.output)
     while response.get("applied"):
         response = response["applied"]
-    return all(one.get("unchanged") for one in (response, *response.get("parts", ())))
+    parts = (response, *response.get("parts", ()))
+    return all(one.get("unchanged") for one in parts) and request.believe("the document is unchanged")
 
 
 def has_failed(records, run):

@@ -32,10 +32,10 @@ def check(records, now):
 
 def _awaits_failed_replica(records, request, run):
     """Return whether `keep` is in force, and another replica has failed since this one started the change."""
-    takes_turns = any("in turn" in one.output for one in records.accepted() if one.number >= request.number)
+    later = (one for one in records.accepted() if one.number >= request.number)
     others = (one for one in records.runs if one.program == run.program and one.role != run.role)
     has_failed = any(one.ended_at > run.started_at and changes.has_failed(records, one) for one in others)
-    return takes_turns and has_failed and not changes.has_failed(records, run)
+    return has_failed and not changes.has_failed(records, run) and any(one.announces("in turn") for one in later)
 
 
 def _awaits_handover(records, request, run, now):

@@ -9,7 +9,6 @@ import collections
 import itertools
 import json
 import math
-import re
 
 import msgspec
 
@@ -122,11 +121,10 @@ def _may_revert(records, request):
 
 def last_addition(records, role, server):
     """Return the time of the last command that has added a role to a server, or 0. A forecast omits a new server."""
-    added = re.compile(rf"server {server} added|servers added: .*\b{server}\b")
-    return max(
-        (one.at for one in records.accepted() if _lists(one, role, server, "start") or added.search(one.output)),
-        default=0.0,
-    )
+    added = rf"server {server} added|servers added: .*\b{server}\b"
+    first, *later = records.accepted()
+    adding = [one for one in later if _lists(one, role, server, "start") or one.announces(added)]
+    return max((one.at for one in adding), default=first.at if server in first.document["servers"] else 0.0)
 
 
 def _lists(request, role, server, action):

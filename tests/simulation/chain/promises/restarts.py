@@ -79,7 +79,7 @@ def _may_have_changed(records, run):
 
 def _has_passed_release(records, run, request):
     """Return whether a request has passed a staged release that its own document lacks, and that is still to come."""
-    if request.is_certain and "continues, and includes this change" not in request.output:
+    if request.is_certain and not request.announces("continues, and includes this change"):
         return False
     started = {one.settings.get("version") for one in records.runs if one.role == run.role}
     earlier = (one for one in records.accepted() if one.number < request.number)

@@ -32,11 +32,11 @@ def check_start(records, run):
         unit = "site" if request.option("by") == "site" else "server"
         is_early = len({getattr(one, unit) for one in changed}) > 1
     else:
-        canaries = _affected_sites(earlier[-1], request) & _sites_of(first, request.document)
+        canaries = _affected_sites(earlier[-1], request) & sites_of(first, request.document)
         is_early = canaries and run.site not in canaries
     if not is_early:
         return
-    if "stages are omitted" in request.output or f"the stage {first} is omitted" in request.output:
+    if request.announces("stages are omitted") or request.announces(f"the stage {first} is omitted"):
         records.excuse("P2: omits a stage")
         return
     raise BrokenPromiseError("P2", f"{run.role} was restarted before the stage `{first}` had passed")
@@ -103,7 +103,8 @@ def _first_stage(request):
     }
 
 
-def _sites_of(stage, wanted):
+def sites_of(stage, wanted):
+    """Return the sites that a stage selects by name or by label."""
     kind, _, value = stage.partition(":")
     if kind == "label":
         key, _, value = value.partition("=")

@@ -155,7 +155,7 @@ def cannot_ask_its_site(records, run, now):
 
 
 def _has_passed_a_rollout(request):
-    return any(text in request.output for text in ("and includes this change", "passes the rollout in progress"))
+    return request.announces("and includes this change|passes the rollout in progress")
 
 
 def _last_release_time(records, request, role):
@@ -250,7 +250,7 @@ def _releases(records, request, stopped):
         return request.kind == "rollback" or _affects(records, request, stopped.server)
     if _is_at_once(request) or (request.kind == "abort" and _takes_along(request, stopped)):
         return True
-    if request.parts and changes.is_migration(request) and "ahead of the window" in request.output:
+    if request.parts and changes.is_migration(request) and request.announces("ahead of the window"):
         return records.excuse("P14: can start their waiting releases")
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
@@ -450,7 +450,7 @@ def _must_keep(records, role, setting, old, new):
 
 def _replaces(request, earlier):
     """Return whether a request has taken the place of a staged rollout, and has announced that it takes no turns."""
-    return request.option("replace") and earlier.option("stages") and "all replicas together" in request.output
+    return request.option("replace") and earlier.option("stages") and request.announces("all replicas together")
 
 
 def check_keep(records, stopped):
