@@ -66,6 +66,8 @@ _ABOUT_QUERY = {
         "The store revision at which to read, or from which to watch. For a rollout, the revision with "
         "which its release began."
     ),
+    "short_values": "Include the values that are text of at most 120 bytes.",
+    "text": "The words that the name of a key must contain, in upper or lower case.",
     "keys_only": "Return the keys without their values.",
     "encoding": "Set to base64 if keys or values are binary.",
     "domain": "Return only results for this domain.",
@@ -90,6 +92,7 @@ _QUERY: dict[str, dict[str, Any]] = {
     "find_unused": _FLAG, "dry_run": _FLAG, "not_converged": _FLAG, "details": _FLAG, "by_site": _FLAG, "full": _FLAG,
     "if_revision": _NUMBER, "index": _NUMBER, "before": _NUMBER, "limit": _NUMBER, "wait": _SPAN,
     "oldest_first": _FLAG, "with_params": _FLAG, "any_kind": _FLAG, "since": _NUMBER,
+    "short_values": _FLAG,
 }  # fmt: skip
 _HEADERS: dict[str, dict[str, Any]] = {
     "Idempotency-Key": {

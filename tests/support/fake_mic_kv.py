@@ -2,12 +2,28 @@
 
 from typing import Any
 
-from coordinator.apitypes import base, kv
+from coordinator.apitypes import base, browsing, kv
 
 ITEM = kv.Item(key="/kv/app/leader", value="n1", create_revision=41, mod_revision=42, version=2, lease=7)
 LEASE = kv.Lease(lease=7, ttl_s=10.0, left_s=8.5, holder="admin")
 GOOD: dict[str, Any] = {
     base.Verb.KV_GET: kv.Ranged(revision=42, items=(ITEM,)),
+    base.Verb.KV_BROWSE: browsing.Browsed(
+        items=(browsing.KeySummary(key=ITEM.key, mod_revision=42, size_bytes=2, lease=7, left_s=8.5),)
+    ),
+    base.Verb.KV_SEARCH: browsing.Found(keys=(ITEM.key,), total=1),
+    base.Verb.STORE: browsing.StoreView(
+        backend="raft",
+        members=(
+            browsing.StoreMember(name="c1", state="leader", server="c1"),
+            browsing.StoreMember(name="c2", state="follower", server="c2", silent_s=0.1),
+            browsing.StoreMember(name="c3", state="silent", server="c3", silent_s=42.0, note="its disk is full"),
+        ),
+        keys=3,
+        size_bytes=2048,
+        quota_keys=500_000,
+        quota_bytes=268_435_456,
+    ),
     base.Verb.KV_PUT: kv.Done(revision=43, responses=(kv.Response(op="put"),)),
     base.Verb.KV_DELETE: kv.Done(revision=44, responses=(kv.Response(op="delete", deleted=2),)),
     base.Verb.KV_TXN: kv.Done(

@@ -83,6 +83,10 @@ class Usage:
         """
         return site_quota.SiteQuota(sites, self._sizes)
 
+    def names(self) -> list[bytes]:
+        """Return a copy of the names of all keys, in no particular order."""
+        return list(self._sizes)
+
     def has(self, key: bytes) -> bool:
         return key in self._sizes
 

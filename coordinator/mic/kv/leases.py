@@ -96,6 +96,14 @@ async def find(ctx: context.RequestContext, caller: context.Caller, lease: int) 
     return _describe(ctx, space, lease, record) if record is not None and _is_visible(ctx, caller, record) else None
 
 
+async def time_left_s(ctx: context.RequestContext, space: transactions.Keyspace, lease: int) -> float | None:
+    """Return the remaining time of the lease of a key that the caller has read, or None if it has no record."""
+    try:
+        return _describe(ctx, space, lease, await _read_record(space.store, lease, space.replica)).left_s
+    except errors.NotFoundError:
+        return None
+
+
 def _describe(
     ctx: context.RequestContext, space: transactions.Keyspace, lease: int, record: records.UserLease
 ) -> kv_types.Lease:

@@ -122,7 +122,7 @@ AT_SITES = frozenset(
             _V.PERSON_PASSWORD,
             _V.TOKEN_RENEW,
         ),
-        *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_WATCH, _V.KV_ENDPOINTS),
+        *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_BROWSE, _V.KV_WATCH, _V.KV_ENDPOINTS),
         *(_V.EXEC_TARGETS, _V.EXEC_START, _V.EXEC_OPEN, _V.EXEC_READ, _V.EXEC_INPUT),
         *(_V.EXEC_PUT, _V.EXEC_CONNECT, _V.EXEC_SEND),
     }

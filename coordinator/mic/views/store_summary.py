@@ -1,0 +1,58 @@
+"""Describes the store's members and the use of its quota."""
+
+from typing import Final
+
+from coordinator.apitypes import browsing, kv
+from coordinator.mic.kv import operations
+from coordinator.mic.problems import of_system
+from coordinator.mic.request import context
+from coordinator.store import membership, port
+
+SILENT_S: Final = 5.0  # many heartbeats; a problem opens only if the silence lasts
+
+
+async def describe(ctx: context.RequestContext, caller: context.Caller, request: kv.Nothing) -> browsing.StoreView:
+    """Describe the store. Raises `NeedsRecoveryError` if the store needs recovery, or any error of the store."""
+    usage, status = await operations.usage(ctx, caller, request), await ctx.store.status()
+    members = (_member(ctx, status, member) for member in status.members)
+    return browsing.StoreView(
+        backend=status.backend,
+        members=tuple(sorted(members, key=lambda member: member.name)),
+        keys=usage.keys,
+        size_bytes=usage.size_bytes,
+        quota_keys=usage.quota_keys,
+        quota_bytes=usage.quota_bytes,
+        history_entries=usage.history_entries,
+        history_bytes=usage.history_bytes,
+    )
+
+
+def _member(ctx: context.RequestContext, status: port.StoreStatus, member: port.MemberStatus) -> browsing.StoreMember:
+    server = _server_name(ctx, member)
+    return browsing.StoreMember(
+        name=server or member.address or member.member,
+        state=member_state(status, member),
+        server=server,
+        silent_s=member.silent_s,
+        note=member.note,
+    )
+
+
+def _server_name(ctx: context.RequestContext, member: port.MemberStatus) -> str:
+    """Return the server of a member. An ID without a server belongs to the only member, which runs in this process."""
+    if isinstance(ctx.store, port.External):
+        return ""
+    parsed = membership.parse_member(member.member)
+    target = ctx.convergence.targets.get(ctx.deps.server_id if parsed is None else parsed.server)
+    return "" if target is None else target.name
+
+
+def member_state(status: port.StoreStatus, member: port.MemberStatus) -> str:
+    """Return the value of `StoreMember.state`."""
+    if member.member == status.leader:
+        return "leader"
+    if member.silent_s is None or member.matched is None:
+        return "unknown"
+    if member.silent_s > SILENT_S:
+        return "silent"
+    return "lagging" if status.committed - member.matched > of_system.MEMBER_LAG else "follower"
