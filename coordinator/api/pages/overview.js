@@ -8,6 +8,7 @@ import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
 import { problemCard } from "./problems.js";
 import { staffPrograms } from "./staff.js";
+import { watchStore } from "./store.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
 import { badge, count, countedStates, lasting, look, readyAt, releaseNumber, serverState, severity, sum, time, worst } from "./words.js";
@@ -101,7 +102,7 @@ function withoutPrograms({ problems }) {
 }
 
 export function overview(main, { who }) {
-  const [content, columns, alert] = [h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
+  const [content, storePlace, columns, alert] = [h("div", {}), h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
   const programs = who.central ? null : staffPrograms(who);
   let isExpanded = false;
   const expand = () => { isExpanded = true; draw(); };
@@ -109,12 +110,14 @@ export function overview(main, { who }) {
     const { state } = live;
     if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
     refresh(content, headline(state, !who.central), notices(state), problemCard(who.central ? state : withoutPrograms(state), isExpanded, expand), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
+    refresh(storePlace, store?.card());
     refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });
   const current = who.central ? watchRollout(who, alert, draw) : null;
+  const store = who.central ? watchStore(who, draw) : null;
   const unlisten = live.listen(draw);
   const stopPolling = poll(() => who.central && live.renew(), () => 5000 + 3 * live.pause()); // no event announces a maintenance period or a freeze
-  show(main, alert, content, programs?.element, columns);
+  show(main, alert, content, programs?.element, columns, storePlace);
   draw();
-  return () => { unlisten(); stopPolling(); current?.stop(); programs?.stop(); draw.cancel(); };
+  return () => { unlisten(); stopPolling(); current?.stop(); store?.stop(); programs?.stop(); draw.cancel(); };
 }
