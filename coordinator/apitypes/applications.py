@@ -63,6 +63,8 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the last report of one of the site's servers does not show what that server runs."""
     missed_revisions: tuple[int, ...] = ()
     """The changes that a waiting site has yet to start, apart from the unfinished releases, oldest first."""
+    timezone: str = ""
+    """The time zone of the maintenance window, if the site waits for one."""
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):

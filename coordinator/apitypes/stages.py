@@ -211,6 +211,8 @@ class Sites(msgspec.Struct, frozen=True, kw_only=True):
     offline: tuple[str, ...] = ()
     """Those of the waiting sites at which such a server is offline."""
     not_installed: tuple[str, ...] = ()
+    begun: tuple[str, ...] = ()
+    """Those of the waiting sites at which another server already runs the change."""
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True):

@@ -39,7 +39,7 @@ class Servers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class SiteWindow(msgspec.Struct, frozen=True):
-    """The maintenance window that the active document sets for a site."""
+    """A maintenance window of a site."""
 
     periods: str
     timezone: str
@@ -56,6 +56,8 @@ class SiteDetails(msgspec.Struct, frozen=True):
     window: SiteWindow | None = None
     owes: str = ""
     """The restart that the site's servers still owe."""
+    pending_window: SiteWindow | None = None
+    """The window for which that restart waits. A release may have another window than the document."""
 
 
 class ServersView(msgspec.Struct, frozen=True):

@@ -154,6 +154,19 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(chromium):
         assert await person.sent(base.Verb.MAINTAIN) == {"names": ["server:n2"], "seconds": 1800}
 
 
+async def test_the_heading_and_the_tiles_count_the_servers_that_wait_for_a_window_alike(chromium):
+    mic = browser.Mic()
+    north = base.SiteView("north", "failed", {"converged": 1, "held": 4, "failed": 1}, (), presence="online", waiting=4)
+    rollout = fake_mic.rollout("running", ready=1, reachable=6)
+    mic.answers[base.Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, rollout=rollout, sites=(north,))
+    async with chromium.opened(mic) as person:
+        await person.login()
+        await expect(person.page.get_by_role("heading", level=1)).to_have_text("5 of 6 servers are ready")
+        await expect(person.page.locator(".figures strong")).to_have_text(["1", "5", "1", "0"])
+        await expect(person.page.locator(".heading .state")).to_contain_text("failed")
+        await expect(person.page.get_by_role("listitem").filter(has_text="c3")).to_contain_text("silent for 42 s")
+
+
 async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromium):
     mic = browser.Mic()
     mic.answers[base.Verb.MIGRATION] = migration.MigrationView(

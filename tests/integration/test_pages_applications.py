@@ -129,3 +129,37 @@ async def test_a_team_sees_only_the_buttons_that_work_for_its_application(anyio_
         await expect(page.get_by_role("button", name="Undo")).to_have_count(1)
         await page.get_by_role("button", name="Pause").click()
         await expect(page.get_by_role("button", name="Resume")).to_be_visible()
+
+
+async def test_the_pages_agree_about_releases_that_wait_for_their_window(anyio_backend):
+    def small(**options):
+        whole = yaml.safe_load(simulated_chain.with_applications(2, **options))
+        whole["sites"]["b001"]["timezone"] = whole["sites"]["b002"]["timezone"] = "Asia/Tokyo"
+        return yaml.safe_dump(whole)
+
+    async with (
+        simulated_chain.running(2, small()) as chain,
+        browser.opened(chain, timezone_id="America/New_York") as person,
+    ):
+        page = person.page
+        later = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC) + dt.timedelta(days=3)
+        window, opening = f"{later:%a} 12:00-13:00", f"until {later:%a} 12:00 Asia/Tokyo"
+        shop = (await chain.apply(small(shop="2"), application="shop", window=window))["version"][1]
+        chain.report()
+        await mic_world.until(lambda: chain.mic.ctx.state.version.revision == shop)
+        signs = (await chain.apply(small(banner="sale"), application="signs", window=window))["version"][1]
+        chain.report(application="signs")
+        await mic_world.until(lambda: chain.mic.ctx.state.version.revision == signs)
+        chain.report("b001", "signs")
+        await person.login()
+        main, heading = page.get_by_role("main"), page.locator(".heading")
+        await expect(heading).to_contain_text(f"Revision {shop} (shop) runs at no site yet.")
+        await expect(heading).to_contain_text(f"Revision {signs} (signs) runs at 1 of 2 sites.")
+        await expect(main.locator("header", has_text=f"Rollout of revision {shop}")).to_contain_text("waiting")
+        await expect(page.get_by_role("table", name="Other unfinished releases")).to_contain_text("signs")
+        for address in ("applications", "sites", "site/b001"):
+            await person.go(address)
+            await expect(main).to_contain_text(opening)
+        await person.go("applications")
+        await expect(main).to_contain_text(f"Release {shop} is waiting")
+        assert person.wrong == []

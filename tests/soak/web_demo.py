@@ -16,7 +16,7 @@ from tests.support import browser, installation
 
 STOPS_WITHIN_S = 120.0
 PAGES = {
-    "overview": "5 of 6 servers are ready with revision 2", "sites": "ring=pilot", "servers": "not connected",
+    "overview": "5 of 6 servers are ready", "sites": "ring=pilot", "servers": "not connected",
     "roles": "offline",
     "role/shop-berlin": "Serving HTTP", "tiers": "ic-berlin", "change": "chain.yaml", "rollout": "5 of 6 ready",
     "history": "Open five branches", "keys?folder=shop/": "opening-hours", "secret/shop%2Fdatabase": "shop-berlin",

@@ -7,7 +7,7 @@ import { NEXT_ACTION } from "./current_rollout.js";
 import { h, refresh, show } from "./dom.js";
 import { compareNames, table } from "./table.js";
 import { deploys } from "./team.js";
-import { badge, count, listing, look, time } from "./words.js";
+import { badge, count, listing, look, releaseReach, releaseState, runsNowhere, time, windowTime } from "./words.js";
 
 const SITES_SHOWN = 250;
 const WAITS = {
@@ -66,12 +66,12 @@ function versionTable({ name, versions, sites }) {
 }
 
 function waitList(sites) {
-  const groups = Map.groupBy(sites.filter((site) => site.waits_for).sort((a, b) => a.until - b.until), (site) => `${site.waits_for} ${site.until}`);
+  const groups = Map.groupBy(sites.filter((site) => site.waits_for).sort((a, b) => a.until - b.until), (site) => `${site.waits_for} ${site.until} ${site.timezone}`);
   return groups.size > 0 && h("ul", { class: "waits" }, [...groups.values()].map((group) => {
-    const [{ waits_for: reason, until }] = group;
+    const [{ waits_for: reason, until, timezone }] = group;
     const offline = group.filter((site) => !site.online).map(({ site }) => site);
     const subject = group.length > 3 ? count(group.length, "site") : listing(group.map(({ site }) => site));
-    return h("li", {}, h("strong", {}, subject), ` ${group.length === 1 ? "waits" : "wait"} for ${WAITS[reason] ?? reason}`, until > 0 && [", until ", time(until)],
+    return h("li", {}, h("strong", {}, subject), ` ${group.length === 1 ? "waits" : "wait"} for ${WAITS[reason] ?? reason}`, until > 0 && [", until ", reason === "window" ? windowTime(until, timezone) : time(until)],
       offline.length > 0 && h("span", { class: "quiet" }, ` (offline: ${listing(offline)})`));
   }));
 }
@@ -81,6 +81,7 @@ function overallState({ releases, sites }) {
   if (sites.some(({ state }) => state === "failed")) return "failed";
   if (releases.some(({ state }) => state === "paused")) return "paused";
   if (!releases.length) return sites.some(({ state }) => state === "waiting") ? "reached" : "converged";
+  if (releases.every(runsNowhere)) return "waiting";
   return sites.some((site) => site.waits_for === "restart") || !sites.some((site) => site.until) ? "running" : "scheduled";
 }
 
@@ -110,13 +111,14 @@ export async function applications(main, { who }) {
     if (fields) await send("POST", `${CFG}/rollback`, { to: back, application, message: `rollback of ${application} to revision ${back}`, ...fields });
   };
 
-  function releaseBanner(name, { id, revision, state, message, author, reason, applications: joint, sites: { running, waiting, failed } }) {
+  function releaseBanner(name, release) {
+    const { id, revision, state, message, author, reason, applications: joint } = release;
     const [action, label] = NEXT_ACTION[state] ?? [];
     const others = joint.filter((other) => other !== name);
     const mayControl = who.role === "administrator" || ownReleases.includes(id);
     const subject = `release ${revision} of ${name}`;
-    return banner(look(state).tone, `Release ${revision} is ${state}${message && `: ${message}`}`,
-      [`Started by ${author}. It runs at ${running.length} of ${count(running.length + waiting.length + failed.length, "site")}${failed.length ? `, and has failed at ${listing(failed)}` : ""}.`, reason,
+    return banner(look(state).tone, `Release ${revision} is ${releaseState(release)}${message && `: ${message}`}`,
+      [`Started by ${author}. It ${releaseReach(release)}.`, reason,
         joint.length !== 1 && `This release is shared with ${listing(others) || "all applications"}, so its controls act on them too.`],
       mayControl && action && button(`${name}-${revision}-${action}`, label, subject, () => steer(action, revision)),
       mayControl && button(`${name}-${revision}-undo`, "Undo", subject, undo(revision), "danger"));

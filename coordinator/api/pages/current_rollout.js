@@ -6,7 +6,7 @@ import { agreed, confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { table } from "./table.js";
-import { badge, count, listing, look, sum, time } from "./words.js";
+import { badge, count, listing, look, releaseState, runsNowhere, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
 export const NEXT_ACTION = { running: ["pause", "Pause"], paused: ["resume", "Resume"], stopped: ["retry", "Retry"] };
@@ -18,9 +18,15 @@ function segments({ state, servers, running, ready, absent }) {
   return [["good", ready], [state === "stopped" ? "bad" : "busy", working], ["quiet", servers - ready - working]];
 }
 
-function stageList({ stages, stage: current, state }) {
+// The state of a rollout or of its current stage, as the pages name it.
+function displayedState({ id, releases = [] }, state) {
+  return state === "running" && releases.some((release) => release.id === id && runsNowhere(release)) ? "waiting" : state;
+}
+
+function stageList(view) {
+  const { stages, stage: current, state } = view;
   return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
-    h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(stage.state),
+    h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(displayedState(view, stage.state)),
     bar(`${stage.ready} of ${stage.servers} ready`, segments(stage)),
     `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, stage.not_installed > 0 && `, ${stage.not_installed} not installed`,
     h("small", {}, listing(stage.named, stage.servers, 3)))));
@@ -46,17 +52,19 @@ function title({ version, first_revision: first, base, migration, applications =
   return migration.back ? `Rolling back to revision ${base[1]}` : `Migration: ${migration.done} of ${migration.total} steps complete`;
 }
 
-function situation({ state, reason, hint, confirmation }) {
+function situation(view) {
+  const { state, reason, hint, confirmation } = view;
   const lines = [reason, withCode(hint)];
   return [
     confirmation?.state === "waiting" && banner("warn", "This change needs your confirmation", [[`Unless you confirm it, every server returns to revision ${confirmation.previous[1]}`, confirmation.until > 0 && [" at ", time(confirmation.until)], "."]]),
     state === "stopped" ? banner("bad", "The rollout has failed", [...lines, "Fix the cause, or undo the release."])
-      : reason && banner(state === "running" ? "busy" : "warn", { running: "In progress", paused: "The rollout is paused", aborted: "The rollout was aborted" }[state] ?? "Result", lines),
+      : reason && banner(state === "running" ? "busy" : "warn", { running: "In progress", waiting: "No server runs the release yet", paused: "The rollout is paused", aborted: "The rollout was aborted" }[displayedState(view, state)] ?? "Result", lines),
   ];
 }
 
-function releaseRow({ revision, state, author, message, programs, reason, applications = [], sites: { running, waiting, failed, offline } }) {
-  return [[`Revision ${revision}`, applications.length > 0 && h("small", {}, ` ${listing(applications)}`)], [badge(state), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
+function releaseRow(release) {
+  const { revision, author, message, programs, reason, applications = [], sites: { running, waiting, failed, offline } } = release;
+  return [[`Revision ${revision}`, applications.length > 0 && h("small", {}, ` ${listing(applications)}`)], [badge(releaseState(release)), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
     listing(running), [listing(waiting), offline.length > 0 && ` (offline: ${listing(offline)})`], listing(failed)];
 }
 
@@ -123,19 +131,22 @@ export function watchRollout(who, alert, changed) {
   };
 
   current.inProgress = () => IN_PROGRESS.has(current.view?.state) && !current.view.outcome;
+  current.releases = () => current.view?.releases ?? [];
   current.card = (isSummary = false) => {
     const { view, prepared, migration } = current;
-    const options = [view.window && `maintenance window ${view.window}`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
-    return card([title(view, prepared), badge(prepared ? "prepared" : view.state), buttons(who.role === "administrator" && controls(view), isSummary && linkButton("Details", "#/rollout"))],
+    const options = [view.window && `maintenance window ${view.window}, in each site's time zone`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
+    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(who.role === "administrator" && controls(view), isSummary && linkButton("Details", "#/rollout"))],
       !prepared && situation(view),
       h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
   };
-  // The current rollout has its controls in its own card.
-  current.releasesCard = () => {
-    const { releases = [], id } = current.view;
-    const hasControls = (release) => who.role === "administrator" && !(release.id === id && current.inProgress());
-    return releases.length > 0 && card("Unfinished releases", table("Unfinished releases", ["Release", "State", "Change", "Running", "Waiting", "Failed", ""],
+  // The current rollout has its controls in its own card, so a summary leaves that rollout out.
+  current.releasesCard = (isSummary = false) => {
+    const hasOwnCard = (release) => release.id === current.view.id && current.inProgress();
+    const releases = current.releases().filter((release) => !(isSummary && hasOwnCard(release)));
+    const hasControls = (release) => who.role === "administrator" && !hasOwnCard(release);
+    const caption = releases.length < current.releases().length ? "Other unfinished releases" : "Unfinished releases";
+    return releases.length > 0 && card(caption, table(caption, ["Release", "State", "Change", "Runs at", "Waits at", "Failed at", ""],
       releases.map((release) => [...releaseRow(release), hasControls(release) ? releaseControls(release) : ""])));
   };
   current.stop = poll(load, () => (current.inProgress() ? POLL_MS.inProgress : POLL_MS.idle));

@@ -3,7 +3,7 @@
 import { empty } from "./components.js";
 import { h } from "./dom.js";
 import { live } from "./live.js";
-import { countedStates, look, releaseNumber, serverState, time } from "./words.js";
+import { countedStates, look, outcomeLabel, releaseNumber, serverState, time } from "./words.js";
 
 const SHOWN = 12;
 
@@ -11,10 +11,10 @@ function sentence({ kind, author, message, reason, now, ...event }) {
   const revision = releaseNumber(event);
   const [why, by] = [reason ? `: ${reason}` : "", `${author ? ` by ${author}` : ""}${message ? `: ${message}` : ""}`];
   if (kind === "revision") return `Revision ${revision} was applied${by}`;
-  if (kind === "rollout") return `Rollout of revision ${revision}: ${now}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} servers ready` : ""}`;
+  if (kind === "rollout") return `Rollout of revision ${revision}: ${outcomeLabel(now)}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} servers ready` : ""}`;
   if (kind === "server") return `${event.server}${event.site ? ` (${event.site})` : ""}: ${now ? look(serverState(now)).label : "removed"}${why}`;
   if (kind === "stages" && now === "begun") return `The rollout of revision ${revision} (${reason}) was started${by}`;
-  if (kind === "stages") return `Rollout of revision ${revision}: ${now}${why}`;
+  if (kind === "stages") return `Rollout of revision ${revision}: ${outcomeLabel(now)}${why}`;
   if (reason) return [event.site, event.server].filter(Boolean).length && kind !== "hold" ? `${event.server || event.site}${why}` : reason;
   return `${event.site}: ${countedStates(event.counts ?? {})}`;
 }

@@ -3,7 +3,7 @@
 import { banner, field, textInput, withCode } from "./components.js";
 import { h } from "./dom.js";
 import { table } from "./table.js";
-import { count, listing, time } from "./words.js";
+import { count, listing, time, windowTime } from "./words.js";
 
 const PROGRAMS = 4; // more programs are counted, and listed on demand
 const NOTES = 10;
@@ -50,11 +50,11 @@ export function earlyWarning(forecast) {
   return banner("warn", `This also starts ${early(forecast)} ahead of their maintenance window`, [listing(sites), instead && `To leave them waiting, ${remedy}.`].filter(Boolean));
 }
 
-function when({ when: wait, at, local_time: local, stage, step, offline, not_installed: isPlanned }) {
+function when({ when: wait, at, local_time: local, window, stage, step, offline, not_installed: isPlanned }) {
   const isExact = ["window", "freeze"].includes(wait) && !offline;
   const parts = [wait === "freeze" && "after the freeze", step && `in step ${step}`, stage && `in stage ${stage}`,
     wait === "rollout" && "once the rollout continues"].filter(Boolean);
-  if (local) return [[...parts, isExact ? "" : "not before "].join(", "), time(at), h("small", {}, ` (${local.replace(/\d{4}-\d\d-\d\d /, "")})`)];
+  if (local) return [[...parts, isExact ? "" : "not before "].join(", "), window ? windowTime(at, local.split(" ").at(-1)) : time(at)];
   return parts.join(", ") || (isPlanned ? "on joining" : offline ? "on reconnecting" : "now");
 }
 

@@ -8,15 +8,15 @@ import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
 import { startChoice } from "./forecast.js";
 import { table } from "./table.js";
-import { badge, releaseNumber, time } from "./words.js";
+import { badge, outcomeBadge, releaseNumber, time } from "./words.js";
 
 // A superseded revision shows only the outcome of its rollout, if the rollout had one.
 function stateOf({ state, outcome, continues_in: later, outcome_of: other, replaced }) {
   if (replaced && outcome === "aborted") return [badge(state), h("small", {}, " replaced")];
-  if (later) return [badge("prepared"), " ", badge(outcome)];
+  if (later) return [badge("prepared"), " ", outcomeBadge(outcome)];
   if (other && ["aborted", "reverted"].includes(outcome)) return [badge(state), h("small", {}, ` revision ${other} ${outcome}`)];
   if (state === "superseded") return badge(outcome && outcome !== "running" ? outcome : state);
-  return [badge(state), outcome && [" ", badge(outcome)]];
+  return [badge(state), outcome && [" ", outcomeBadge(outcome)]];
 }
 
 // A staged release has one row, for the revision with which it became active, or else for its first one.

@@ -11,7 +11,7 @@ import { staffPrograms } from "./staff.js";
 import { watchStore } from "./store.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, look, readyAt, releaseNumber, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, listing, look, outcomeBadge, readyAt, releaseNumber, releaseReach, releaseState, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -49,31 +49,52 @@ function siteSummary({ sites }) {
   };
 }
 
-function headline(state, isStaff) {
+// The heading and the tiles both use these numbers. A server that works is ready, even if it waits to start a change.
+function serverCounts(state) {
+  const { reachable, asked: total } = everyone(state);
+  const overSites = (number) => sum(state.sites.map(number));
+  const waiting = overSites((site) => Math.min(site.waiting ?? 0, site.counts.held ?? 0));
+  const planned = overSites((site) => site.not_installed ?? 0);
+  return { total, waiting, planned, ready: Math.min(total, overSites((site) => site.counts.converged ?? 0) + waiting), failed: failedCount(state), offline: total - reachable - planned };
+}
+
+function releaseSentence(release) {
+  const { revision, applications = [], state } = release;
+  const halt = { paused: " It is paused.", stopped: " It has stopped." }[state] ?? "";
+  return `Revision ${revision}${applications.length ? ` (${listing(applications)})` : ""} ${releaseReach(release)}.${halt}`;
+}
+
+function systemState({ rollout, next_revision: next }, { failed, waiting }, releases) {
+  const states = releases.map(releaseState);
+  if (failed) return "failed";
+  return ["stopped", "paused", "running", "waiting"].find((name) => states.includes(name))
+    ?? (next?.state ?? (waiting ? "scheduled" : rollout.state));
+}
+
+// `releases` lists the unfinished releases.
+function headline(state, isStaff, releases) {
   const { rollout } = state;
   const revision = rollout?.first_revision || state.version[1];
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
   if (!rollout) return heading(isStaff ? (state.sites.length === 1 ? `Programs at ${state.sites[0].site}` : "Programs at your sites") : `Revision ${revision} is active`, siteSummary(state));
-  const { asked } = everyone(state);
-  const waiting = sum(state.sites.map((site) => site.waiting ?? 0));
-  if (waiting && !state.next_revision && !failedCount(state) && rollout.ready + waiting >= rollout.reachable) {
-    return heading(`Revision ${revision} is scheduled for ${count(waiting, "server")}`, { state: badge("scheduled"), about: "These servers are healthy, and keep running their current revision until they may restart." });
-  }
-  const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} ${rollout.ready === 1 ? "is" : "are"} ready with revision ${revision}`;
-  const next = state.next_revision;
-  const about = next ? (next.ready ? `Revision ${releaseNumber(next)} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${releaseNumber(next)} yet.`)
-    : rollout.converged_after_ms > 0 && (rollout.ready === asked ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
-      : "Every server had this revision running. The problems below began after the rollout.");
-  return heading(title, { state: badge(failedCount(state) && !next ? "failed" : rollout.state), about });
+  const counts = serverCounts(state);
+  const { ready, total, waiting } = counts;
+  const hasOneRevision = !waiting && !state.next_revision && !releases.length;
+  const title = ready === total ? (hasOneRevision ? `All servers run revision ${revision}` : "All servers are ready")
+    : `${ready.toLocaleString("en")} of ${count(total, "server")} ${ready === 1 ? "is" : "are"} ready${hasOneRevision ? ` with revision ${revision}` : ""}`;
+  const about = releases.length ? releases.map(releaseSentence).join(" ")
+    : waiting ? `A change is scheduled for ${count(waiting, "server")}.`
+      : hasOneRevision && rollout.converged_after_ms > 0 && (ready === total ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
+        : "Every server had this revision running. The problems below began after the rollout.");
+  return heading(title, { state: outcomeBadge(systemState(state, counts, releases)), about });
 }
 
 function figures(state) {
   if (!state.rollout) return null;
-  const { ready, reachable, asked } = everyone(state);
-  const [waiting, planned] = ["waiting", "not_installed"].map((name) => sum(state.sites.map((site) => site[name] ?? 0)));
+  const { ready, failed, offline, planned } = serverCounts(state);
   const figure = (number, label, href, tone) => h("a", { class: "card", href }, h("strong", { class: number > 0 && tone }, number.toLocaleString("en")), label);
-  return h("div", { class: "figures" }, figure(state.sites.length, "Sites", "#/sites"), figure(Math.min(ready + waiting, reachable), "Servers ready", "#/servers", "good"),
-    figure(failedCount(state), "Servers failed", "#/servers?state=trouble", "bad"), figure(asked - reachable - planned, "Servers offline", "#/servers?state=trouble", "warn"),
+  return h("div", { class: "figures" }, figure(state.sites.length, "Sites", "#/sites"), figure(ready, "Servers ready", "#/servers", "good"),
+    figure(failed, "Servers failed", "#/servers?state=trouble", "bad"), figure(offline, "Servers offline", "#/servers?state=trouble", "warn"),
     planned > 0 && figure(planned, "Servers not installed", "#/servers?state=not_installed", "quiet"));
 }
 
@@ -109,7 +130,8 @@ export function overview(main, { who }) {
   const draw = perFrame(() => {
     const { state } = live;
     if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
-    refresh(content, headline(state, !who.central), notices(state), problemCard(who.central ? state : withoutPrograms(state), isExpanded, expand), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
+    refresh(content, headline(state, !who.central, current?.releases() ?? []), notices(state), problemCard(who.central ? state : withoutPrograms(state), isExpanded, expand), figures(state),
+      current?.inProgress() && current.card(true), current?.releasesCard(true), holdList(who, alert), unconvergedCard(state));
     refresh(storePlace, store?.card());
     refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });

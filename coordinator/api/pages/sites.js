@@ -12,7 +12,7 @@ import { roleList } from "./roles.js";
 import { selectionOf } from "./selection.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
-import { badge, count, isReady, labelChips, lasting, listing, look, revisionsOf, severity, time, worst } from "./words.js";
+import { badge, count, isReady, labelChips, lasting, listing, look, revisionsOf, severity, windowTime, worst } from "./words.js";
 
 const TILE_LABELS = 3; // the page of a site lists all labels
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
@@ -29,9 +29,11 @@ function summary(name, servers) {
   };
 }
 
-const windowState = ({ is_open: isOpen, opens }) => (isOpen ? "open now" : ["closed until ", time(opens)]);
+const windowState = ({ is_open: isOpen, opens, timezone }) => (isOpen ? "open now" : ["closed until ", windowTime(opens, timezone)]);
+const windowFact = (window) => window && [window.periods, window.is_open && ` ${window.timezone}`, ", ", windowState(window)];
 
-function tile({ name, state, ready, revisions, contact }, labels, { releases = [], window = null, owes = "" } = {}, selection) {
+function tile({ name, state, ready, revisions, contact }, labels, { releases = [], window: usual, pending_window: pending, owes = "" } = {}, selection) {
+  const window = pending ?? usual;
   const { shape, tone, label } = look(state);
   return h("li", {}, selection?.box(name), h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
     h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${ready}`, h("small", {}, revisions && `${revisions} · `, contact),
@@ -84,11 +86,11 @@ export function site(main, { about: [name = ""], who }) {
   const draw = perFrame(() => {
     const servers = fleet.servers();
     const [about, labels] = [servers.length > 0 && summary(name, servers), fleet.siteLabels.get(name)];
-    const { releases = [], window = null, owes = "" } = fleet.siteDetails.get(name) ?? {};
+    const { releases = [], window, pending_window: pending, owes = "" } = fleet.siteDetails.get(name) ?? {};
     refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
       fleet.problem && trouble(fleet.problem), failureBanner(servers),
       about && card("", facts([["Ready servers", about.ready], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
-        ["Maintenance window", window && [`${window.periods} (${window.timezone}), `, windowState(window)]], ["Pending restart", owes], ["Labels", labels && labelChips(labels)]])));
+        ["Maintenance window", windowFact(window)], ["Pending restart", owes], ["Window of the pending restart", pending?.periods !== window?.periods && windowFact(pending)], ["Labels", labels && labelChips(labels)]])));
     if (fleet.loaded) list.draw(servers);
     refresh(history, who.central && card("Recent events", eventList(past, (event) => event.site === name)));
   });

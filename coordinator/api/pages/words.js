@@ -125,6 +125,34 @@ export function time(seconds) {
   return h("time", { datetime: iso, title: iso.replace("T", " ").replace("Z", " UTC") }, text);
 }
 
+// Displays when a maintenance window opens. Windows are written in the time zone of their site, and the servers
+// report them in that zone, so every page uses that zone too. The tooltip has the browser's time.
+export function windowTime(seconds, zone) {
+  const [element, isFar] = [time(seconds), seconds - Date.now() / 1000 > 7 * 86400];
+  try {
+    const format = { timeZone: zone, weekday: "short", hour: "2-digit", minute: "2-digit", hourCycle: "h23", ...(isFar && { day: "numeric", month: "short" }) };
+    return zone ? h("time", { datetime: element.dateTime, title: `${element.textContent} in your time zone` }, `${new Date(seconds * 1000).toLocaleString("en-GB", format)} ${zone}`) : element;
+  } catch {
+    return element; // the browser does not know the zone
+  }
+}
+
+// The API calls a release `running` as soon as it is accepted, even if no server has started it.
+export const runsNowhere = ({ sites: { running, begun, failed } }) => begun?.length === 0 && running.length + failed.length === 0;
+export const releaseState = (release) => (release.state === "running" && runsNowhere(release) ? "waiting" : release.state);
+
+// For a rollout of which only the state is known.
+export const outcomeLabel = (state) => (state === "running" ? "in progress" : look(state).label);
+export const outcomeBadge = (state) => badge(state, outcomeLabel(state));
+
+// Says how far a release has got, as in `runs at 3 of 100 sites`.
+export function releaseReach(release) {
+  const { running, waiting, failed, begun = [] } = release.sites;
+  if (runsNowhere(release)) return "runs at no site yet";
+  return `runs at ${running.length} of ${count(running.length + waiting.length + failed.length, "site")}`
+    + (begun.length ? `, has begun at ${listing(begun)}` : "") + (failed.length ? `, and has failed at ${listing(failed)}` : "");
+}
+
 // A release keeps the number of its first revision, even if other changes pass it and give it new revisions.
 export const releaseNumber = ({ first_revision: first, version }) => first || version[1];
 

@@ -8,7 +8,7 @@ from coordinator.apitypes import views
 from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context
-from coordinator.mic.restarts import restart_status
+from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.views import status
 
 
@@ -23,6 +23,7 @@ async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict
             tuple(usage.versions(uses[site])),
             window(document, site, wall),
             restart_status.describe_for_site(ctx, servers),
+            _pending_window(ctx, site, servers),
         )
         for site, servers in status.by_site(ctx).items()
         if site in sites
@@ -30,9 +31,25 @@ async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict
     return {site: entry for site, entry in details.items() if entry != views.SiteDetails()}
 
 
+def _pending_window(
+    ctx: context.RequestContext, site: names.SiteName, servers: Collection[names.ServerId]
+) -> views.SiteWindow | None:
+    """Return the window for which a restart at a site waits. Of several windows, return the one that opens last."""
+    document, wall = ctx.state.document, ctx.clock.wall()
+    if site not in document.sites or not pending.has_pending_restarts(ctx):
+        return None
+    periods = {restart.conditions.period for server in servers if (restart := pending.restart_of(ctx, server))}
+    windows = (_describe(one, document, site, wall) for one in sorted(periods))
+    return max(filter(None, windows), key=lambda one: one.opens, default=None)
+
+
 def window(document: model.Document, site: names.SiteName, wall: float) -> views.SiteWindow | None:
     """Return the state of a site's maintenance window at the Unix time `wall`, or None if the site has none."""
-    if not (periods := maintenance_windows.of_site(document, site)):
+    return _describe(maintenance_windows.of_site(document, site), document, site, wall)
+
+
+def _describe(periods: str, document: model.Document, site: names.SiteName, wall: float) -> views.SiteWindow | None:
+    if not periods:
         return None
     try:
         parsed = maintenance_windows.Window.parse(periods)

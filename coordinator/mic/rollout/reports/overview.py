@@ -190,7 +190,9 @@ class _ApplicationObserver:
         )
         is_waiting |= bool(earlier) and not has_fallen_back
         applies = (has_failed or has_fallen_back, is_waiting, bool(servers), True)
-        waits = self._waits(names.SiteName(site), servers, awaited) if is_waiting else ()
+        documents = (self._ctx.state.document, *filter(None, map(self._former_hosts.get, servers)))
+        document = next((one for one in documents if site in one.sites), documents[0])
+        waits = self._waits(names.SiteName(site), servers, awaited, document) if is_waiting else ()
         reason, until = min(waits, key=lambda wait: (_WAITS.index(wait[0]), -wait[1]), default=("", 0.0))
         return api.Site(
             site=site,
@@ -199,6 +201,7 @@ class _ApplicationObserver:
             online=bool(servers) and all(facts[server].links for server in servers),
             waits_for=reason,
             until=until,
+            timezone=rollout_settings.zone_name(document, names.SiteName(site)) if reason == "window" else "",
             has_fallen_back=has_fallen_back,
             is_uncertain=any(
                 server not in acks
@@ -225,7 +228,11 @@ class _ApplicationObserver:
         return change
 
     def _waits(
-        self, site: names.SiteName, servers: Sequence[names.ServerId], awaited: Sequence[stages.Release]
+        self,
+        site: names.SiteName,
+        servers: Sequence[names.ServerId],
+        awaited: Sequence[stages.Release],
+        document: model.Document,
     ) -> Iterator[tuple[str, float]]:
         """Yield what the servers of a waiting site wait for, each with the end of the wait if that is known."""
         if any(one.state != stages.RUNNING for one in awaited):
@@ -237,8 +244,7 @@ class _ApplicationObserver:
             yield "stage", 0.0
         facts = self._ctx.convergence.facts
         yield "restart" if all(facts[server].links for server in servers) else "connection", 0.0
-        documents = (view.state.document, *filter(None, map(self._former_hosts.get, servers)))
-        zone = rollout_settings.timezone(next((one for one in documents if site in one.sites), documents[0]), site)
+        zone = rollout_settings.timezone(document, site)
         for restart in restarts:
             if until := restart_status.frozen_until(view, restart.conditions, site):
                 yield "freeze", until

@@ -99,6 +99,7 @@ def _sites(ctx: context.RequestContext, attribution: faults.FailureAttributor) -
             found["running"].add(entry.site)
     found["waiting"] -= found["failed"]
     found["offline"] &= found["waiting"]
+    found["begun"] = found["running"] & found["waiting"]
     found["running"] -= found["failed"] | found["waiting"]
     found["not_installed"] -= found["running"] | found["failed"] | found["waiting"]
     return stages.Sites(**{name: tuple(sorted(sites)) for name, sites in found.items()})
