@@ -38,6 +38,7 @@ PAGES = (
     "join",
     "people",
     "keys",
+    "key/app%2Fleader",
     "audit",
 )
 READY = """async state => {

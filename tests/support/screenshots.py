@@ -21,7 +21,8 @@ VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844), ("da
 PAGES = {
     "overview": "overview", "sites": "sites", "site": "site/b017", "servers": "servers", "server": "server/b017-a",
     "roles": "roles", "role": "role/shop-b017-a", "topology": "tiers", "history": "history", "revision": "revision/3",
-    "keys": "keys?folder=shop/", "secrets": "secrets?folder=db/", "secret": "secret/db%2Fpassword",
+    "keys": "keys?folder=shop/", "key": "key/shop%2Fbanner",
+    "secrets": "secrets?folder=db/", "secret": "secret/db%2Fpassword",
     "artifacts": "artifacts", "jobs": "jobs", "join": "join", "users": "people", "audit": "audit",
     "applications": "applications",
 }  # fmt: skip

@@ -9,7 +9,7 @@ const address = (page, folder) => `#/${page}${folder && `?folder=${encodeURIComp
 // The heading of a folder or of an entry, with breadcrumbs to the folders above it.
 export function folderHeading(title, page, path, options = {}) {
   const parts = path.match(/[^/]*\/|[^/]+$/g) ?? [];
-  const trail = parts.map((_, index) => [index ? parts[index - 1].slice(0, -1) : title, address(page, parts.slice(0, index).join(""))]);
+  const trail = parts.map((_, index) => [index ? parts[index - 1].slice(0, -1) : title, address(page, parts.slice(0, index).join(""))]).filter(([text]) => text);
   const last = parts.at(-1)?.replace(/(.)\/$/, "$1") ?? title;
   return heading(path && !path.endsWith("/") ? path : last, { trail, crumb: last, ...options });
 }

@@ -1,17 +1,20 @@
-// The Keys page: the key-value store as folders. Values are fetched only on request, because they may be confidential.
+// The Keys page: the key-value store as folders. Values may be confidential, so they are fetched only on request.
 
-import { ADMIN, get, send } from "./api.js";
 import { buttons, card, empty, field, form, keepCurrent, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { changeDetector, h, redrawn, show } from "./dom.js";
+import { changeDetector, h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
+import { valueInput } from "./key_editor.js";
+import { recentChanges } from "./key_history.js";
+import { browse, changeKey, fullName, keyAddress, mayWrite, readKey, shortName } from "./key_store.js";
+import { expiry, valueBlock, visible } from "./key_values.js";
 import { table } from "./table.js";
+import { size } from "./words.js";
 
-const KV = `${ADMIN}/kv`;
 const PAGE = 200;
 const LAST_CHARACTER = "\u{10ffff}";
 
-const address = (prefix) => `#/keys?folder=${encodeURIComponent(prefix.replace(/^\/kv\//, ""))}`;
+const address = (prefix) => `#/keys?folder=${encodeURIComponent(shortName(prefix))}`;
 
 // Returns the folder below `prefix` that contains a key, or "" if the key is directly under the prefix.
 function folderOf({ key, encoding }, prefix) {
@@ -19,75 +22,87 @@ function folderOf({ key, encoding }, prefix) {
   return slash < 0 ? "" : key.slice(0, slash + 1);
 }
 
-// Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a new key.
-async function changeKey(key, revision, operation) {
-  const result = await send("POST", `${KV}/txn`, { compare: [{ key, target: "mod", number: revision }], success: [{ key, ...operation }] });
-  if (result.succeeded) return result;
-  throw revision ? { detail: "The key has changed since it was read", hint: "Click Edit again to load the current value." } : { detail: "This key already exists", hint: "Find it in the list and click Edit." };
+export async function deleteKey(key, revision) {
+  if (!await confirmed("The key is deleted for every program that uses it.", "Delete", visible(key))) return;
+  if (!await changeKey(key, revision, { op: "delete" })) throw { detail: "Somebody else has changed the key, so it was not deleted", hint: "Check the current value first." };
+}
+
+// The browser remembers the choice for each account.
+function shortValuesChoice({ domain, name }, changed) {
+  const setting = `tiercast.short-values ${domain}/${name}`;
+  const input = h("input", { type: "checkbox", onchange: changed });
+  try {
+    input.checked = localStorage.getItem(setting) === "true";
+    input.addEventListener("change", () => localStorage.setItem(setting, input.checked));
+  } catch { /* without storage, the choice ends with the page */ }
+  return input;
+}
+
+function valueCell(item, button) {
+  if (typeof item.short_value === "string") return item.short_value ? h("code", { class: "short" }, visible(item.short_value)) : h("span", { class: "quiet" }, "Empty");
+  const cell = h("div", {});
+  const hide = () => redrawn(cell, button("Show", async () => {
+    const current = await readKey(item.key, item.encoding);
+    if (!current) throw { detail: "This key has been deleted" };
+    redrawn(cell, valueBlock(current), button("Hide", hide));
+  }), item.size_bytes !== undefined && h("small", {}, ` ${size(item.size_bytes)}`));
+  hide();
+  return cell;
+}
+
+function newKeyForm(prefix, draw) {
+  const [key, value] = [textInput({ required: true, value: prefix }), valueInput()];
+  return card("Add a key", form("Add", [field("Key", key), field("Value", value)], async () => {
+    const revision = await changeKey(key.value, 0, { op: "put", value: value.value });
+    if (!revision) throw { detail: "This key already exists", hint: "Find it in the list and click Edit." };
+    [key.value, value.value] = [prefix, ""];
+    await draw();
+    return `The key was saved at store revision ${revision}.`;
+  }));
 }
 
 export async function keys(main, { query, who }) {
-  const mayWrite = who.role !== "viewer";
-  const root = who.central ? "/kv/" : `/kv/@${who.domain}/`;
-  const start = query.get("folder") || root;
-  const prefix = start.startsWith("/") ? start : `/kv/${start}`;
-  const search = textInput({ value: prefix });
-  const [key, value] = [textInput({ required: true, value: prefix }), h("textarea", { rows: 4, spellcheck: "false" })];
+  const prefix = fullName(query.get("folder") || (who.central ? "" : `@${who.domain}/`));
+  const [search, isWritable] = [textInput({ value: prefix }), mayWrite(who, prefix)];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
-  const hasChanged = changeDetector();
-  let [editedRevision, pageCount, latest, rows] = [0, 1, 0, new Map()];
+  const [shortValues, hasChanged] = [shortValuesChoice(who, tried(alert, draw)), changeDetector()];
+  let [pageCount, latest, rows] = [1, 0, new Map()];
 
-  const read = async (item) => {
-    const { items: [current] } = await get(`${KV}/keys`, { key: item.key, encoding: item.encoding });
-    if (!current) throw { detail: "This key has been deleted" };
-    return current;
-  };
+  const nameInFolder = (key) => visible(key.slice(prefix.lastIndexOf("/") + 1) || key);
+  const folderRow = (folder) => ({ cells: [h("a", { href: address(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
   const keyRow = (item) => {
-    const cell = h("div", {});
     const button = (text, act, kind) => h("button", { class: kind, "aria-label": `${text} ${item.key}`, onclick: tried(alert, act) }, text);
-    const hide = () => redrawn(cell, button("Show", async () => {
-      const current = await read(item);
-      redrawn(cell, h("pre", { class: "wrapped", tabindex: 0 }, current.value), current.encoding && h("small", {}, "Binary, shown as base64 "), button("Hide", hide));
-    }));
-    const edit = async () => {
-      const current = await read(item);
-      if (current.encoding) throw { detail: "This value is binary and cannot be edited here" };
-      [key.value, value.value, editedRevision] = [current.key, current.value, current.mod_revision];
-      value.focus();
-    };
-    const remove = async () => {
-      if (await confirmed("The key is deleted for every program that uses it.", "Delete", item.key)) await changeKey(item.key, item.mod_revision, { op: "delete" }).finally(draw);
-    };
-    hide();
-    return [h("code", {}, item.encoding ? `${item.key} (base64)` : item.key.slice(prefix.lastIndexOf("/") + 1) || item.key), cell, String(item.mod_revision),
-      mayWrite && !item.encoding && buttons(button("Edit", edit), button("Delete", remove, "danger"))];
+    const expires = item.lease ? h("span", {}) : "";
+    return { expires, cells: [item.encoding ? h("code", {}, `${item.key} (base64)`) : h("a", { href: keyAddress(item.key) }, h("code", {}, nameInFolder(item.key))),
+      valueCell(item, button), expires, String(item.mod_revision),
+      isWritable && !item.encoding && buttons(h("a", { class: "button", href: `${keyAddress(item.key)}?edit`, "aria-label": `Edit ${item.key}` }, "Edit"),
+        button("Delete", () => deleteKey(item.key, item.mod_revision).finally(draw), "danger"))] };
   };
   async function draw() {
     const [request, entries] = [(latest += 1), []];
     let [after, more] = ["", true];
     for (let number = 0; more && number < pageCount; number += 1) {
-      const page = await get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit: PAGE, after });
+      const page = await browse(prefix, { limit: PAGE, after, shortValues: shortValues.checked });
       entries.push(...Map.groupBy(page.items, (item) => folderOf(item, prefix) || item).keys());
       more = page.more;
       const lastFolder = more && folderOf(page.items.at(-1), prefix); // the next page skips the rest of this folder
       after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
     }
-    if (request !== latest || !hasChanged([entries, more])) return;
-    const identity = (entry) => JSON.stringify(entry);
-    rows = new Map(entries.map((entry) => [identity(entry), rows.get(identity(entry)) // an unchanged key keeps its displayed value
-      ?? (typeof entry === "string" ? [h("a", { href: address(entry) }, entry.slice(prefix.lastIndexOf("/") + 1)), h("span", { class: "quiet" }, "Folder"), "", ""] : keyRow(entry))]));
-    redrawn(list, table("Keys", ["Name", "Value", "Store revision", ""], [...rows.values()], empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
+    if (request !== latest) return;
+    const identities = entries.map((entry) => JSON.stringify(typeof entry === "string" ? entry : { ...entry, left_s: 0 }));
+    rows = new Map(entries.map((entry, index) => { // an unchanged key keeps its displayed value
+      const row = rows.get(identities[index]) ?? (typeof entry === "string" ? folderRow(entry) : keyRow(entry));
+      if (row.expires) refresh(row.expires, expiry(entry));
+      return [identities[index], row];
+    }));
+    if (!hasChanged([identities, more])) return;
+    redrawn(list, table("Keys", ["Name", "Value", "Expires", "Store revision", ""], [...rows.values()].map(({ cells }) => cells), empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
-  const editor = form("Save", [field("Key", key), field("Value", value)], async () => {
-    const { revision } = await changeKey(key.value, editedRevision, { op: "put", value: value.value });
-    [key.value, value.value, editedRevision] = [prefix, "", 0];
-    await draw();
-    return `The key was saved at store revision ${revision}.`;
-  });
-  key.addEventListener("input", () => { editedRevision = 0; });
   await draw();
   const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
-  show(main, folderHeading("Keys", "keys", prefix.replace(/^\/kv\//, "")), h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open")), alert, card("", list), mayWrite && card("Set a key", editor));
+  show(main, folderHeading("Keys", "keys", shortName(prefix)),
+    h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open"), h("label", {}, shortValues, " Show short values")),
+    alert, card("", list), prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
   return keepCurrent(main, draw);
 }

@@ -14,6 +14,7 @@ import { forget } from "./draft.js";
 import { history, revision } from "./history.js";
 import { jobs } from "./jobs.js";
 import { join } from "./join.js";
+import { key } from "./key.js";
 import { keys } from "./keys.js";
 import { mergedLogs } from "./merged_logs.js";
 import { overview } from "./overview.js";
@@ -62,7 +63,7 @@ const SECTIONS = {
 const PAGES = Object.values(SECTIONS).flat();
 // The pages of single objects, each with the list that it belongs to.
 const DETAILS = new Map(Object.entries({
-  site: [site, "sites"], server: [server, "servers"], role: [role, "roles"], logs: [mergedLogs, "roles"], revision: [revision, "history"], secret: [secret, "secrets"], artifact: [artifact, "artifacts"],
+  site: [site, "sites"], server: [server, "servers"], role: [role, "roles"], logs: [mergedLogs, "roles"], revision: [revision, "history"], key: [key, "keys"], secret: [secret, "secrets"], artifact: [artifact, "artifacts"],
 }));
 const side = document.getElementById("side");
 const top = document.getElementById("top");
@@ -152,7 +153,7 @@ async function turn() {
   if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the overview", "#/overview"))));
   show(view, loading());
   try {
-    const role = who.central || who.limited || name === "people" || name === "keys" ? who.role : "viewer"; // only the master domain may change the system
+    const role = who.central || who.limited || ["people", "keys", "key"].includes(name) ? who.role : "viewer"; // only the master domain may change the system
     const left = (await page(view, { about, query, who: { ...who, role } })) ?? null;
     if (mine === turns) leave = left;
     else left?.();

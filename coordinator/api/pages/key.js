@@ -1,0 +1,73 @@
+// The page of one key: its value, when it expires, and its history.
+
+import { banner, card, empty, facts, keepCurrent, tried } from "./components.js";
+import { asked } from "./confirm.js";
+import { h, redrawn, refresh, show } from "./dom.js";
+import { folderHeading } from "./folders.js";
+import { keyEditor } from "./key_editor.js";
+import { historyCard, readHistory } from "./key_history.js";
+import { browse, changeKey, fullName, mayWrite, readKey, shortName } from "./key_store.js";
+import { expiry, sizeOf, valueBlock, valueDifference } from "./key_values.js";
+import { deleteKey } from "./keys.js";
+import { size } from "./words.js";
+
+// As in `kv revert`, the key keeps its lease only if the restored value had one too.
+function leaseAfterRevert(item, entry) {
+  if (item?.lease) return entry.lease ? [item.lease, "The key keeps its lease, so it expires at the same time."] : [0, "The key will no longer expire, because this value had no lease."];
+  return [0, entry.lease ? "This value had a lease, but the restored key will not expire." : ""];
+}
+
+export async function key(main, { about, query, who }) {
+  const name = fullName(about.join("/"));
+  const [alert, details, content, past] = [h("div", { role: "alert" }), h("div", {}), h("div", {}), h("div", {})];
+  const isWritable = mayWrite(who, name);
+  let [item, isEditing, latest, drawnRevision] = [null, false, 0, -1];
+
+  const report = (message) => show(alert, message && banner("good", message));
+  const edit = () => {
+    if (item.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
+    isEditing = true;
+    show(content, card("", keyEditor(item, async (message) => {
+      isEditing = false;
+      drawValue();
+      content.querySelector("button")?.focus();
+      await tried(alert, () => report(message), load)();
+    })));
+    content.querySelector("textarea").focus();
+  };
+  const revert = (entry) => tried(alert, async () => {
+    const [base, [lease, remark]] = [item, leaseAfterRevert(item, entry)];
+    if (!await asked([`This writes the value of store revision ${entry.revision} as a new change. ${remark}`, valueDifference(base, entry)], "Revert")) return;
+    const revision = await changeKey(entry.key, base?.mod_revision ?? 0, { op: "put", value: entry.value, lease }, entry.encoding);
+    if (!revision) throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
+    report(`The key was reverted at store revision ${revision}.`);
+    alert.scrollIntoView({ block: "nearest" });
+  }, load);
+
+  function drawValue() {
+    if (isEditing) return;
+    const actions = isWritable && h("div", { class: "buttons" }, h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
+      h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(name, item.mod_revision), load) }, "Delete"));
+    redrawn(content, item ? card(["Value", actions], valueBlock(item)) : card("", empty("This key does not exist")));
+  }
+  // The value and the history may be large, so they are read again only after a change.
+  async function load() {
+    const request = (latest += 1);
+    const summary = (await browse(name, { limit: 1 })).items.find((one) => one.key === name);
+    const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision;
+    const [current, history] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item];
+    if (request !== latest) return;
+    item = current;
+    const expires = item && expiry(summary?.lease === item.lease ? summary : item);
+    refresh(details, item && card("", facts([["Size", size(sizeOf(item))], ["Store revision", String(item.mod_revision)],
+      ["Expires", expires ? [expires, expires.title && h("small", { class: "values" }, `${expires.title}, unless it is renewed`)] : "Never"]])));
+    if (!hasChanged) return;
+    drawnRevision = item?.mod_revision ?? 0;
+    drawValue();
+    redrawn(past, history !== false && historyCard(history, item, isWritable ? revert : null));
+  }
+  await load();
+  show(main, folderHeading("Keys", "keys", shortName(name)), alert, content, details, past);
+  if (query.has("edit") && item && isWritable) await tried(alert, edit)();
+  return keepCurrent(main, load);
+}

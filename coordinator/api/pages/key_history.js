@@ -1,0 +1,73 @@
+// The history of a key with the differences between its values, and the recent changes in a folder.
+
+import { get } from "./api.js";
+import { buttons, card, empty, onDemand } from "./components.js";
+import { h } from "./dom.js";
+import { KV, keyAddress, shortName } from "./key_store.js";
+import { valueDifference, visible } from "./key_values.js";
+import { table } from "./table.js";
+import { time } from "./words.js";
+
+const RECENT = 50;
+const ACTIONS = { put: "Set", delete: "Deleted", expire: "Expired", gap: "Changes may be missing here" };
+const turnOn = () => ["To keep a history, add a prefix to ", h("code", {}, "keys.history"), " in the document."];
+
+// Resolves to null if the coordinator is too old to keep a history.
+const readPage = (query) => get(`${KV}/history`, query).catch((problem) => {
+  if (problem.code !== "not_found") throw problem;
+  return null;
+});
+
+export async function readHistory(key) {
+  const history = await readPage({ key });
+  for (let page = history; page?.next;) {
+    page = await get(`${KV}/history`, { key, after: page.next });
+    history.entries.push(...page.entries);
+  }
+  return history;
+}
+
+function description({ type, account, time: seconds, revision }) {
+  const hasAuthor = type === "put" || type === "delete";
+  return h("div", {}, h("strong", { class: type === "gap" && "warn" }, ACTIONS[type] ?? type, account && [" by ", h("bdi", {}, account)]), hasAuthor && !account && " by an unknown account", " ",
+    h("small", {}, seconds ? time(seconds) : type !== "gap" && "Time unknown", revision > 0 && ` · store revision ${revision}`));
+}
+
+// `item` is the current key or null. `revert` returns the click handler for an entry, and is null for a reader.
+export function historyCard(history, item, revert) {
+  if (!history) return card("History", empty("The coordinator is too old to keep a history"));
+  const { recorded, entries } = history;
+  if (!entries.length) return card("History", recorded ? empty("No changes are recorded", "The keys of locks, elections and registered programs have no history.") : empty("This key has no history", turnOn()));
+  return card("History", !recorded && h("p", { class: "warn" }, "New changes of this key are not recorded. ", turnOn()),
+    h("ol", { class: "changes", "aria-label": "Changes, newest first" }, entries.map((entry, index) => {
+      const [isPut, earlier] = [entry.type === "put", entries[index + 1]];
+      const isCurrent = isPut && entry.revision === item?.mod_revision;
+      return h("li", {}, h("header", {}, description(entry), isCurrent ? h("span", { class: "state good" }, "current")
+        : isPut && revert && buttons(h("button", { "aria-label": `Revert to this value of revision ${entry.revision}`, onclick: revert(entry) }, "Revert to this value"))),
+      isPut && valueDifference(earlier?.type === "put" ? earlier : null, entry));
+    })));
+}
+
+// Leads to the keys that no longer exist, too. It displays no values.
+export function recentChanges(prefix) {
+  return card("", onDemand("Recent changes", async () => {
+    const history = await readPage({ key: prefix, prefix: true, limit: RECENT });
+    if (!history) return empty("The coordinator is too old to keep a history");
+    const name = ({ key, encoding }) => {
+      const text = encoding ? textKey(key) : key;
+      return text === null ? `${key} (base64)` : h("a", { href: keyAddress(text) }, visible(shortName(text)));
+    };
+    return [table("Recent changes", ["Key", "Change", "Account", "Time"], history.entries.map((entry) => [name(entry), ACTIONS[entry.type] ?? entry.type, entry.account, time(entry.time)]),
+      history.recorded ? empty("No changes are recorded") : empty("These keys have no history", turnOn())),
+    history.next && h("p", { class: "quiet" }, "Older changes are listed on the page of each key.")];
+  }));
+}
+
+// A binary value makes its key base64 as well. Returns null if the key itself is not text.
+function textKey(encoded) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(Uint8Array.from(atob(encoded), (character) => character.charCodeAt(0)));
+  } catch {
+    return null;
+  }
+}

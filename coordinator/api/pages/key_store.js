@@ -1,0 +1,36 @@
+// Reads and changes the keys of the key-value store.
+
+import { ADMIN, get, send } from "./api.js";
+
+export const KV = `${ADMIN}/kv`;
+const ROOT = "/kv/";
+
+// A name that starts with a slash is absolute, so a key such as /kv//app has no shorter name.
+export const fullName = (name) => (name.startsWith("/") ? name : ROOT + name);
+export const shortName = (key) => (key.startsWith(ROOT) && key[ROOT.length] !== "/" ? key.slice(ROOT.length) : key);
+export const keyAddress = (key) => `#/key/${encodeURIComponent(shortName(key))}`;
+export const mayWrite = (who, key) => who.role !== "viewer" && key.startsWith(ROOT);
+
+// Resolves to a key with its value, or to null if the key does not exist.
+export const readKey = async (key, encoding) => (await get(`${KV}/keys`, { key, encoding })).items[0] ?? null;
+
+// Lists a page of keys. During an upgrade, an older coordinator lists them without sizes, values and remaining times.
+export function browse(prefix, { limit, after, shortValues = false }) {
+  return get(`${KV}/browse`, { key: prefix, limit, after, short_values: shortValues }).catch((problem) => {
+    if (problem.code !== "not_found") throw problem;
+    return get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit, after });
+  });
+}
+
+// Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a key that
+// does not exist. Resolves to the new revision, or to 0 if the key has changed.
+export async function changeKey(key, revision, operation, encoding = "") {
+  try {
+    const result = await send("POST", `${KV}/txn`, { encoding, compare: [{ key, target: "mod", number: revision }], success: [{ key, ...operation }] });
+    return result.succeeded ? result.revision : 0;
+  } catch (problem) {
+    const hasLeaseEnded = operation.lease && problem.code === "not_found";
+    if (hasLeaseEnded && (await readKey(key, encoding))?.mod_revision !== revision) return 0;
+    throw problem;
+  }
+}

@@ -1,0 +1,189 @@
+"""The pages of keys in Chromium, with a real coordinator."""
+
+import base64
+
+import pytest
+from playwright.async_api import expect
+
+from coordinator.apitypes import base, kv, people
+from tests.support import browser, mic_world, simulated_chain
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
+    pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
+]
+HOSTILE = "<img src=x onerror=alert(1)>"
+RANDOM_EDITS = """async () => {
+  const { changedLines, splitLines, withLineEndingsOf } = await import("/pages/line_diff.js");
+  const pick = (parts) => parts[Math.floor(Math.random() * parts.length)];
+  const text = (...parts) => Array.from({ length: Math.random() * 14 }, () => pick(parts)).join("");
+  const normal = (value) => value.replace(/\\r\\n?/g, "\\n");
+  const pairs = Array.from({ length: 2000 }, () => [text("a", "b", "\\n", "\\r\\n", "\\r"), text("a", "b", "\\n")]);
+  return pairs.filter(([old, edited]) => {
+    const [lines, wanted] = [splitLines(old), splitLines(edited)];
+    for (const { from, to, newFrom, newTo } of changedLines(lines, wanted).reverse()) {
+      lines.splice(from, to - from, ...wanted.slice(newFrom, newTo));
+    }
+    return lines.join("") !== edited || withLineEndingsOf(old, normal(old)) !== old
+      || normal(withLineEndingsOf(old, edited)) !== edited;
+  });
+}"""
+
+
+class Keys:
+    """A logged-in browser, and a program that uses the same keys."""
+
+    def __init__(self, chain, person, token):
+        self.chain, self.person, self.page, self.token = chain, person, person.page, token
+
+    async def call(self, verb, request):
+        code, response = await self.chain.world.ask(self.chain.mic, verb, request, token=self.token)
+        assert code == "", response
+        return response
+
+    async def put(self, key, value, **options):
+        return (await self.call(base.Verb.KV_PUT, kv.Put(key=key, value=value, **options)))["revision"]
+
+    async def put_binary(self, key):
+        return await self.put(base64.b64encode(key.encode()).decode(), "/wA=", encoding="base64")
+
+    async def get(self, key):
+        return next(iter((await self.call(base.Verb.KV_GET, kv.Range(key=key)))["items"]), None)
+
+    async def click(self, name):
+        await self.page.get_by_role("button", name=name, exact=True).last.click()
+
+    async def edit(self, key, old, new):
+        await self.person.go(f"key/{key}?edit")
+        field = self.page.get_by_role("textbox", name="Value")
+        await field.fill((await field.input_value()).replace(old, new))
+
+    async def expect(self, text):
+        await expect(self.page.get_by_role("main")).to_contain_text(text)
+
+
+@pytest.fixture(scope="module")
+async def keys(anyio_backend):
+    text = simulated_chain.source(1) + "keys: {history: [flags/]}\n"
+    async with simulated_chain.running(1, text) as chain, browser.opened(chain) as person:
+        await chain.call(base.Verb.PERSON_ADD, people.AddPerson(name="deploy", role="operator", password="other words"))
+        token = (await chain.call(base.Verb.TOKEN_CREATE, people.CreateToken(name="deploy")))["token"]
+        await person.login()
+        yield Keys(chain, person, token)
+
+
+async def test_the_overview_shows_the_keys_and_members_of_the_store_and_find_opens_a_key(keys):
+    revision = await keys.put(f"found/{HOSTILE}?a#b", HOSTILE)
+    await keys.chain.mic.ctx.kv.usage.wait_for_revision(revision)
+    await keys.person.go("keys")
+    await keys.person.go("overview")
+    await expect(keys.page.get_by_role("list", name="Members of the store")).to_have_text(f"{mic_world.C1} ● leader")
+    await keys.expect(f"{keys.chain.mic.ctx.kv.usage.size_bytes} bytes of 256.0 MiB")
+    await keys.page.keyboard.press("/")
+    await keys.page.keyboard.type("ONERROR")
+    await keys.page.keyboard.press("Enter")
+    await expect(keys.page.get_by_role("heading", level=1)).to_have_text(f"found/{HOSTILE}?a#b")
+    await expect(keys.page.locator("pre")).to_have_text(HOSTILE)
+    assert await keys.page.locator("img").count() == 0
+    assert keys.person.wrong == []
+
+
+async def test_a_folder_shows_when_keys_expire_and_remembers_the_choice_to_show_short_values(keys):
+    await keys.put("/kv//list/banner", "sale", ttl_s=3600)
+    await keys.put("/kv//list/long", "confidential" * 20)
+    await keys.person.go("keys")
+    await keys.page.get_by_role("link", name="/", exact=True).click()
+    await keys.page.get_by_role("link", name="list/").click()
+    row = keys.page.get_by_role("row").filter(has_text="banner")
+    await expect(row).to_contain_text(" min")
+    await expect(row).not_to_contain_text("sale")
+    await keys.page.get_by_label("Show short values").check()
+    await expect(row).to_contain_text("sale")
+    await keys.page.reload()
+    await expect(row).to_contain_text("sale")
+    await expect(keys.page.get_by_text("confidential")).to_have_count(0)
+    assert await keys.person.violations() == []
+
+
+async def test_an_edit_keeps_the_lease_and_every_byte_that_the_user_has_not_changed(keys):
+    value = "\ufeffa=1\r\nb=2\nc=\x1b[0m\x00 \rd=4\r\n\r\n"
+    await keys.put("edited", value, ttl_s=3600)
+    before = await keys.get("edited")
+    await keys.edit("edited", "", "")
+    await keys.click("Save")
+    await keys.expect("nothing was saved")
+    assert await keys.get("edited") == before
+    await keys.click("Edit")
+    await keys.edit("edited", "d=4", "d=5\ne=6")
+    await keys.click("Save")
+    await keys.expect("The key was saved")
+    after = await keys.get("edited")
+    assert (after["value"], after["lease"]) == (value.replace("d=4", "d=5\r\ne=6"), before["lease"])
+    assert await keys.page.evaluate(RANDOM_EDITS) == []
+    await keys.put_binary("binary")
+    await keys.person.go("key/binary?edit")
+    await keys.expect("binary and cannot be edited")
+
+
+async def test_an_edit_neither_overwrites_another_change_unasked_nor_revives_an_expired_key(keys):
+    await keys.put("shared", "a=1\nb=1\n")
+    await keys.edit("shared", "a=1", "a=2")
+    await keys.put("shared", "a=1\nb=2\n")
+    await keys.click("Save")
+    await expect(keys.page.get_by_role("alert").locator("ins")).to_have_text("+ b=2")
+    await keys.click("Save")
+    await expect(keys.page.get_by_role("dialog").locator("del")).to_have_text(["- a=1", "- b=2"])
+    assert (await keys.get("shared"))["value"] == "a=1\nb=2\n"
+    await keys.click("Overwrite")
+    await keys.expect("The key was saved")
+    assert (await keys.get("shared"))["value"] == "a=2\nb=1\n"
+
+    await keys.put("renewed", "on", ttl_s=3600)
+    await keys.edit("renewed", "on", "off")
+    await keys.put("renewed", "on", ttl_s=7200)
+    lease = (await keys.get("renewed"))["lease"]
+    await keys.click("Save")
+    await keys.expect("The key was saved")
+    assert (await keys.get("renewed"))["lease"] == lease
+    await keys.click("Edit")
+    await keys.edit("renewed", "off", "on")
+    await keys.call(base.Verb.KV_DELETE, kv.Delete(key="renewed"))
+    await keys.click("Save")
+    await keys.expect("The key has expired or has been deleted")
+    assert await keys.get("renewed") is None
+    keys.person.wrong.clear()  # the browser logs a rejection if the lease has ended too
+
+
+async def test_a_wrong_flag_is_traced_to_its_author_and_reverted_unless_it_has_changed_again(keys):
+    page, limits = keys.page, "".join(f"limit{number}=1\n" for number in range(20))
+    binary = await keys.put_binary("flags/checkout")
+    good = await keys.put("flags/checkout", f"{limits}state=on\r\n")
+    await keys.put("flags/checkout", f"{limits}state={HOSTILE}\r\n")
+    await keys.person.go("key/flags%2Fcheckout")
+    newest = page.get_by_role("list", name="Changes").get_by_role("listitem").first
+    await expect(newest).to_contain_text("Set by deploy")
+    await expect(newest.locator("mark")).to_have_text(["on", HOSTILE])
+    await expect(newest).to_contain_text("18 unchanged lines")
+    assert await keys.person.violations() == []
+    await keys.click(f"Revert to this value of revision {good}")
+    await keys.put("flags/checkout", "later")
+    await keys.click("Revert")
+    await keys.expect("nothing was reverted")
+    assert (await keys.get("flags/checkout"))["value"] == "later"
+    await keys.click(f"Revert to this value of revision {good}")
+    await keys.click("Revert")
+    await expect(newest).to_contain_text("Set by ada")
+    assert (await keys.get("flags/checkout"))["value"] == f"{limits}state=on\r\n"
+
+    await keys.call(base.Verb.KV_DELETE, kv.Delete(key="flags/checkout"))
+    await keys.person.go("keys?folder=flags/")
+    await page.get_by_text("Recent changes").click()
+    await page.get_by_role("row").filter(has_text="Deleted").get_by_role("link").click()
+    await keys.click(f"Revert to this value of revision {binary}")
+    await keys.click("Revert")
+    await keys.expect("The key was reverted")
+    assert (await keys.get("flags/checkout"))["value"] == "/wA="
+    await keys.person.go("key/unrecorded")
+    await keys.expect("add a prefix to keys.history")
+    assert keys.person.wrong == []
