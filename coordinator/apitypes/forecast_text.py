@@ -73,15 +73,23 @@ def restart_lines(prediction: forecast.Forecast, *, full: bool = False) -> Itera
     if not full and (rest := groups[GROUPS:]):
         yield f"later restarts: {_sites(rest)}; `-o json` lists them all"
     if scheduled:
-        numbers = sorted({number for group in scheduled for number in group.waiting_revisions})
-        yield (
-            f"still waiting as scheduled{(numbers and f' for {_revisions(numbers, prediction)}') or ''}: "
-            f"{_sites(scheduled)}"
-        )
+        yield f"still waiting as scheduled{wording.listing(_waits_by_revision(scheduled, prediction), separator=';')}"
     for note in prediction.notes if full else prediction.notes[:NOTES]:
         yield f"warning {note.kind}: {note.message}" if note.kind in _WARNINGS else note.message
     if not full and len(prediction.notes) > NOTES:
         yield wording.and_more(len(prediction.notes) - NOTES, "note")
+
+
+def _waits_by_revision(groups: Sequence[forecast.Restarts], prediction: forecast.Forecast) -> Iterator[str]:
+    """Yield each awaited revision with the sites that wait for it, starting with the oldest."""
+    if staged := [group for group in groups if group.stage]:
+        yield f" for their stage: {_sites(staged)}"
+    numbers = {number for group in groups for number in group.waiting_revisions}
+    for number in sorted(numbers, key=lambda one: prediction.first_revisions.get(one, one)):
+        sites = _sites([group for group in groups if number in group.waiting_revisions])
+        yield f" for {_revisions([number], prediction)}: {sites}"
+    if others := [group for group in groups if not (group.stage or group.waiting_revisions)]:
+        yield f" at {_sites(others)}"
 
 
 def format_early_start(started: forecast.Early, restarts: Sequence[forecast.Restarts] = ()) -> str:

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import functools
+import itertools
 from collections.abc import Iterator
 
 import msgspec
@@ -26,7 +27,7 @@ from coordinator.mic.rollout.reports import forecast, unused_options
 from coordinator.mic.rollout.tracks import composition, request, scopes, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.propagation.protocol import restarts
-from coordinator.support import trace_context, wording
+from coordinator.support import redaction, trace_context, wording
 
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
@@ -185,12 +186,19 @@ def plan_text(proposal: request.Proposal, difference: str) -> str:
     """Return the text of a plan. `difference` compares the new document with the active one."""
     if proposal.request.withdraws_release:
         return WITHDRAWAL
-    if proposal.amends_staged:
-        return STAGED_ONLY
+    if proposal.amendment is not None and proposal.amends_staged:
+        return "\n".join((*itertools.starmap(_describe_pin, proposal.amendment.pins.items()), STAGED_ONLY))
     running = proposal.running
     if running is not None and proposal.applications and proposal.is_unchanged and proposal.ends_rollout:
         return f"this change ends {guards.describe(running)}"
     return SOURCE_ONLY if proposal.stores_only_source else difference
+
+
+def _describe_pin(path: tuple[str, ...], value: object) -> str:
+    *_, site, _, name = path
+    if value is msgspec.UNSET:
+        return f"unpin   {site}: {name}"
+    return f"pin     {site}: {redaction.mask_line(f'{name}: {msgspec.json.encode(value).decode()}')}"
 
 
 async def plan_for_display(

@@ -450,15 +450,14 @@ def _group_restarts(
     found: Iterable[projection.Restart], turns: turn_taking.TurnTaking
 ) -> tuple[tuple[forecast.Restarts, ...], int]:
     """Group the restarts, earliest first. Also return the number of servers that the groups do not list."""
-    alike: dict[tuple[projection.Timing, str, bool, bool], list[projection.Restart]] = {}
+    alike: dict[tuple[projection.Timing, str, bool, bool, tuple[int, ...]], list[projection.Restart]] = {}
     for restart in sorted(found, key=lambda one: (one.site, one.server.name)):
         presence = (not restart.server.online, not restart.server.is_installed)
-        alike.setdefault((restart.timing, restart.cause, *presence), []).append(restart)
+        awaited = tuple(sorted(restart.waiting_revisions)) if restart.cause == forecast.WAITING else ()
+        alike.setdefault((restart.timing, restart.cause, *presence, awaited), []).append(restart)
     groups, room, left_out = [], limits.FORECAST_PROGRAMS, 0
-    for timing, cause, offline, not_installed in sorted(
-        alike, key=lambda key: (key[0].order, *key[2:], _CAUSES.index(key[1]))
-    ):
-        members, listed = alike[timing, cause, offline, not_installed], list[forecast.Server]()
+    for key in sorted(alike, key=lambda key: (key[0].order, *key[2:4], _CAUSES.index(key[1]))):
+        (timing, cause, offline, not_installed, _), members, listed = key, alike[key], list[forecast.Server]()
         by_server: dict[tuple[names.ServerName, names.SiteName], projection.Programs] = {}
         for one in members:
             by_server[one.server.name, one.site] = (

@@ -170,10 +170,11 @@ async def describe_amendment(
         return None
     staged = await composition.staged_document(ctx, record)
     difference = await _difference(ctx, staged.document, later.document)
-    if not (difference.roles or await pins.find_edits(staged.texts, staged.texts, later.texts)):
+    edits = await pins.find_edits(staged.texts, staged.texts, later.texts)
+    if not (difference.roles or edits):
         return None
     release = await _difference(ctx, ctx.state.document, staged.document)
-    return request.Amendment(difference, release, await _difference(ctx, now.document, later.document))
+    return request.Amendment(difference, release, await _difference(ctx, now.document, later.document), edits)
 
 
 # --- replacing --------------------------------------------------------------------------------------------------------

@@ -2,6 +2,8 @@
 (`Proposal`).
 """
 
+from collections.abc import Mapping
+
 import msgspec
 
 from coordinator import errors, names
@@ -98,6 +100,8 @@ class Amendment(msgspec.Struct, frozen=True):
     before: diff.Difference
     after: diff.Difference
     """What the release alters in the active document, before and after the change."""
+    pins: Mapping[tuple[str, ...], object] = {}
+    """If the change is a pin, the new value of each variable by its path, or `UNSET` if it is removed."""
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):

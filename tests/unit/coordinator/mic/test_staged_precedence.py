@@ -3,11 +3,11 @@
 import pytest
 import yaml
 
-from coordinator.apitypes import base, secrets
+from coordinator.apitypes import base, forecast_text, secrets
 from coordinator.config import secret_references
 from coordinator.mic.request import tracks
 from coordinator.mic.rollout.actions import controller
-from tests.support import branches, secret_world, two_teams
+from tests.support import branches, granted_teams, secret_world, two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
 
 pytestmark = pytest.mark.anyio
@@ -386,3 +386,35 @@ async def test_a_forecast_names_a_staged_release_by_its_own_message_while_anothe
     pinned = source("2", "2", both, settings(shop={"sites": {"south": {"variables": {"shop": "0"}}}}))
     planned = await teams.answer(Verb.PLAN, base.Plan(source=two_teams.files(pinned), **SHOP))
     assert list(planned["forecast"]["messages"].values()) == ["shop 2"]
+
+
+NIGHTLY_SECRET = settings(
+    shop={
+        "templates": {"shop": {"params": {"secrets": {"db": {"from": "shop/{site}", "generate": True}}}}},
+        "window": "12:00-13:00",
+    }
+)
+PILOT = {"stages": ("site:north", "rest")}
+
+
+async def plan_after_release_and_rotation(change, options):
+    """Return the plan of a change while a release waits at both branches, and a rotation waits in the north."""
+    teams = await granted_teams.Teams().open(source("1", "1", NIGHTLY_SECRET))
+    await teams.change(source("2", "1", NIGHTLY_SECRET), 20, **options)
+    await teams.answer(Verb.SECRET_PUT, secrets.Put(name="shop/north", value=b"new"))
+    await teams.run(10)
+    request = base.Plan(source=two_teams.files(source("2", "1", NIGHTLY_SECRET, change)))
+    return (await teams.answer(Verb.PLAN, request))["text"]
+
+
+async def test_the_plan_of_a_pin_that_alters_only_a_staged_release_shows_the_pin():
+    pin = settings(shop={"sites": {"south": {"variables": {"shop": "1"}}}})
+    assert (await plan_after_release_and_rotation(pin, PILOT)).startswith('pin     south: shop: "1"\n')
+
+
+@pytest.mark.parametrize("options", [{}, PILOT], ids=["active", "staged"])
+async def test_a_plan_lists_only_the_branch_of_a_rotation_as_waiting_for_it(options, monkeypatch):
+    monkeypatch.setattr(forecast_text, "SCHEDULED_GROUPS", 0)
+    text = await plan_after_release_and_rotation({"sites": {"east": two_teams.site(3)}}, options)
+    assert "; for revision 4 (secret shop/north: version 2): north\n" in text
+    assert ("their stage: east, south;" if options else "revision 3: north, south;") in text
