@@ -9,6 +9,10 @@ schema: tiercast/2
 
 keys: {outbox: ["sales/{site}/{server}/"]}   # at the head office: `tiercast kv take sales/ -- cat`
 
+grants:                                  # what each team may run; a token with the scope `deploy:NAME` lets it release
+  signs: {users: [nobody]}
+  shop: {users: [www-data, redis], keys: [sales/]}
+
 applications:                            # each is released on its own, as in `tiercast apply --app signs chain.yaml`
   signs:
     variables: {banner: Welcome}
@@ -18,7 +22,7 @@ applications:                            # each is released on its own, as in `t
       signs:
         type: process
         params:
-          user: www-data
+          user: nobody
           command: [python3, -m, http.server, "8090", --bind, "{address}", --directory, "{files}"]
           files: {index.html: "<h1>{var:banner}</h1>"}
           ready: {tcp: 8090}
@@ -32,7 +36,7 @@ applications:                            # each is released on its own, as in `t
           user: www-data
           artifacts: {app: "shop/{var:version}"}   # each branch downloads a release once
           secrets:
-            db: {from: "db/{site}", generate: true, environment: DB_PASSWORD}
+            db: {from: "shop/db/{site}", generate: true, environment: DB_PASSWORD}
           command: [python3, "{artifact:app}/shop.py"]
           environment:                   # `{address:db1}` follows the active database of the shop's own branch
             {BIND: "{address}", TAX: "{var:tax}", DB: "{address:db1}"}
@@ -65,7 +69,7 @@ applications:                            # each is released on its own, as in `t
         params:
           user: redis
           secrets:
-            db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+            db: {from: "shop/db/{site}", generate: true, environment: REDISCLI_AUTH}
           command: [redis-server, "{files}/redis.conf"]
           standby: [redis-server, "{files}/redis.conf", --replicaof, "{active}", "6379"]
           synced: [sh, -c, "redis-cli -e -h {address} info replication | grep master_link_status:up"]
@@ -97,7 +101,7 @@ applications:                            # each is released on its own, as in `t
         params:
           user: redis
           secrets:
-            db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+            db: {from: "shop/db/{site}", generate: true, environment: REDISCLI_AUTH}
           command: [sh, "{files}/backup.sh"]
           files:
             backup.sh: |

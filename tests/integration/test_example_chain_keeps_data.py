@@ -113,11 +113,11 @@ def test_no_acknowledged_write_is_lost_when_the_branch_is_renamed_and_its_databa
     branch.visitors.start()
     assert branch.settle("the first start", "b001-db") == ("b001-db1", "b001-a")
     branch.run("run backup")
-    first, password = branch.revision, branch.run("secret get db/b001")
+    first, password = branch.revision, branch.run("secret get shop/db/b001")
 
     branch.apply("harbour")
     assert branch.settle("the rename", "harbour-db") == ("harbour-db1", "b001-a")
-    assert branch.run("secret get db/harbour") == password
+    assert branch.run("secret get shop/db/harbour") == password
     assert "succeeded" in branch.run("jobs harbour-backup --history")
     assert "b001-db1" not in branch.run(f"server clean --dir {branch.world.directory('b001-a')}")
     renamed = branch.revision
