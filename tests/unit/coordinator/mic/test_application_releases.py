@@ -381,7 +381,7 @@ async def test_opening_or_closing_a_branch_does_not_supersede_the_release_of_a_t
         assert (await teams.answer(Verb.ROLLOUT, request))["change"]["state"] == "scheduled"
     await teams.open_windows("signs", seconds=60, servers=("north-a",))
     if options:
-        staged = await teams.answer(Verb.STAGES, stages.Look(any_kind="auto_revert" in options, revision=revision))
+        staged = await teams.answer(Verb.STAGES, {"any_kind": "auto_revert" in options, "revision": revision})
         assert (staged["state"], staged["first_revision"] or staged["version"][1]) == ("done", revision)
         assert (await teams.answer(Verb.ROLLOUT, base.WaitRollout(rollout=staged["rollout"])))["state"] != "superseded"
     view = await teams.answer(Verb.ROLLOUT, request)
@@ -391,7 +391,7 @@ async def test_opening_or_closing_a_branch_does_not_supersede_the_release_of_a_t
 
 
 @pytest.mark.parametrize("application", PROGRAMS)
-async def test_a_rollback_to_before_the_move_of_a_template_names_the_way_to_the_old_version(application):
+async def test_a_rollback_to_before_the_move_of_a_template_says_how_to_get_the_old_version(application):
     teams = await two_teams.Teams().open(source())
     revision, document = teams.ctx.state.version.revision, yaml.safe_load(source("1", "2"))
     shop, signs = (document["applications"][name] for name in PROGRAMS)
