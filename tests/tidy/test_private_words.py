@@ -15,7 +15,7 @@ LIMITS = {
     "courier": 0, "crew": 2, "crowd/crowds": 0, "depot": 0, "door": 0, "doubt/doubts": 57, "driven": 0,
     "duty": 0, "excused": 5, "ground": 117, "guest/guests": 2, "hands": 5, "heard": 60, "heir/heirs": 9,
     "home/homes": 21, "house": 0, "intake": 4, "judge/judged/judging": 136, "keeper": 4,
-    "knock/knocks/knocked": 0, "look/looks/looking": 50, "mend/mended": 0, "news": 1, "office": 3,
+    "knock/knocks/knocked": 0, "look/looks/looking": 38, "mend/mended": 0, "news": 1, "office": 3,
     "outlook": 2, "overtaken": 8, "picture": 9, "remark/remarks": 35, "said": 15,
     "seat/seats/seated/seating": 14, "setback/setbacks": 14, "shelf": 20, "spot/spots": 4, "standing": 0,
     "stranger/strangers": 10, "talk": 5, "told": 115, "town/towns": 0, "trial": 45, "trouble/troubles": 23,
@@ -25,7 +25,7 @@ LIMITS = {
 
 FROZEN = re.compile(r"tests/released/[0-9a-f]{7,8}/")
 COMMENT_OR_STRING = re.compile(r'#.*|"""(?s:.*?)"""|"(?:[^"\\\n]|\\.)*+"|' r"'(?:[^'\\\n]|\\.)*+'")
-ORDINARY = re.compile(r"head_?office|look_?up|zoo_?keeper", re.IGNORECASE)
+ORDINARY = re.compile(r"head_?office|look(?:ing)?_?up|zoo_?keeper", re.IGNORECASE)
 PART = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 
 
