@@ -7,7 +7,7 @@ The histories count towards the quota, and the same watch keeps them current. Th
 
 import contextlib
 import operator
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 import anyio
 
@@ -31,7 +31,7 @@ class Usage:
     def __init__(self, store: port.Store, clock: effects.Clock | None = None, term: int = 0) -> None:
         """`clock` and `term` are needed only for histories."""
         self._store = store
-        self._wall = (lambda: 0.0) if clock is None else clock.wall
+        self._wall: Callable[[], float] = (lambda: 0.0) if clock is None else clock.wall
         self.history = history_recorder.Recorder(term)
         self._history_events: list[port.Event] = []
         self._watching: anyio.CancelScope | None = None
