@@ -36,7 +36,7 @@ def main():
     subprocess.run(["mount", "--mkdir", "-t", "tmpfs", "none", "/run/netns"], check=True)
     cluster.command = lambda: str(program)
     version = subprocess.run([program, "--version"], check=True, capture_output=True, text=True).stdout
-    systems.System.has_stop_delay = systems.System.has_history = "0.7.0" not in version
+    systems.System.is_current = "0.7.0" not in version
     print(f"seed {options.seed}", flush=True)
     with systems.System({}, in_etcd=options.etcd) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))

@@ -15,6 +15,7 @@ from tests.support import outage_system
 
 CUT_S = (3.0, 11.0)
 WEB_PORT = 8443
+UNCONFIRMED = 6  # the exit code
 
 
 def _active_server(system):
@@ -37,7 +38,8 @@ def _kill(system, process):
 
 def restart(kind, system, rng):
     role, _server = _choose(system, rng, kind)
-    system.wait(lambda: system.world.run("restart", role).code == 0, f"a restart of {role}")
+    codes = {0} if system.is_current else {0, UNCONFIRMED}
+    system.wait(lambda: system.world.run("restart", role).code in codes, f"a restart of {role}")
 
 
 def restart_server(system, _rng):

@@ -52,7 +52,7 @@ class Drill:
             self._say("no more faults")
             time.sleep(seconds * CALM_SHARE)
             self._check_levels(*before)
-            if self.system.has_history:
+            if self.system.is_current:
                 self._revert_and_read_histories()
             self._check_journals()
         except conditions.NotReachedError as error:
@@ -73,7 +73,7 @@ class Drill:
         for name, (machine, server) in PROGRAMS.items():
             settings = {"name": name, "server": server, "seed": self.seed, "folder": str(self.folder)}
             settings |= {"directory": str(world.directory(server)), "document": str(self.system.document)}
-            settings["token"] = self.system.add_account(name) if self.system.has_history else ""
+            settings["token"] = self.system.add_account(name) if self.system.is_current else ""
             (file := self.folder / f"{name}.json").write_text(json.dumps(settings), encoding="utf-8")
             source = pathlib.Path(__file__).with_name("program.py")
             world.launch(name, [*world.inside[machine], str(self.python), "-B", str(source), str(file)])

@@ -39,10 +39,8 @@ class System(outage_system.System):
     """The methods that send requests must be called in the operator's network."""
 
     within_s = PATIENCE_S
-    has_stop_delay = True
-    """Release 0.7.0 rejects a document with `stop.delay`."""
-    has_history = True
-    """It also rejects `keys.history`."""
+    is_current = True
+    """False for release 0.7.0, which rejects `stop.delay` and `keys.history`, and cannot confirm every restart."""
 
     @property
     def document(self):
@@ -61,14 +59,14 @@ class System(outage_system.System):
             "command": [os.path.realpath(sys.executable), "-IS", "{files}/shop.py", "{address}"],
             "files": {"shop.py": {"text": SHOP, "placeholders": False}},
             "ready": {"tcp": SHOP_PORT},
-            **({"stop": {"delay": "1s"}} if self.has_stop_delay else {}),
+            **({"stop": {"delay": "1s"}} if self.is_current else {}),
         }
         document = {
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
             "keys": {"publish": ["flags/"], "report": ["status/{site}/{server}/"],
-            "outbox": ["sales/{site}/{server}/"], **({"history": RECORDED_PREFIXES} if self.has_history else {})},
+            "outbox": ["sales/{site}/{server}/"], **({"history": RECORDED_PREFIXES} if self.is_current else {})},
             "templates": {"shop": {"type": "process", "params": shop}},
             "sites": {"central": {"type": "master_communication", "domains": ["acme"]},
             "north": {"type": "communication", "domains": ["branch"]}},
