@@ -39,6 +39,14 @@ class _EtcdResponse(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     count: int = 0
 
 
+class _StoreGuard(msgspec.Struct, frozen=True):
+    """The value of `PREFIX/guard`, with which Tiercast marks a store in etcd."""
+
+    format: int
+    cluster: str
+    root: str
+
+
 class _ConsulKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str
     flags: int
@@ -111,9 +119,23 @@ def _from_etcd(response: _EtcdResponse) -> Dump:
         dump.warnings.append(
             f"etcd found {wording.count(response.count, 'key')}, but the file has {len(response.kvs):,}"
         )
-    dump.skip([one.key for one in response.kvs if one.lease], "attached to a lease, which cannot be imported")
-    _add(dump, ((one.key, one.value or b"") for one in lasting))
+    stores = tuple(one.key.removesuffix(b"guard") for one in lasting if _is_store_guard(one))
+    own = [one.key for one in response.kvs if one.key.startswith(stores)]
+    dump.skip(own, "of Tiercast's own store in etcd, which include its secrets")
+    others = [one for one in response.kvs if not one.key.startswith(stores)]
+    dump.skip([one.key for one in others if one.lease], "attached to a lease, which cannot be imported")
+    _add(dump, ((one.key, one.value or b"") for one in others if not one.lease))
     return dump
+
+
+def _is_store_guard(key: _EtcdKey) -> bool:
+    if not key.key.endswith(b"/guard"):
+        return False
+    try:
+        msgspec.json.decode(key.value or b"", type=_StoreGuard)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return False
+    return True
 
 
 def _from_consul(entries: Sequence[_ConsulKey]) -> Dump:

@@ -3,10 +3,12 @@
 import base64
 import json
 
+import msgspec
 import pytest
 
 from coordinator import limits
 from coordinator.apitypes import base, kv
+from coordinator.store.backends.etcd import keys as etcd_keys
 from tests.support import terminal
 
 Verb = base.Verb
@@ -79,6 +81,15 @@ def test_a_key_that_cannot_be_carried_over_is_named_and_counted(cli, content, co
     warning, *_, summary = done.stderr.splitlines()
     assert (done.exit, written, summary) == (code, {b"/kv/a": b"1"}, "1 key written, 1 skipped, with 1 warning")
     assert (reason in warning, ": left" in warning) == (True, True)
+
+
+def test_the_store_of_a_system_in_the_same_etcd_is_not_imported(cli):
+    guard = etcd_key(etcd_keys.guard_key("/own"), msgspec.json.encode(etcd_keys.Guard(1, "cluster", "root")))
+    secret = etcd_key(etcd_keys.KeyLayout("/own", "root").to_etcd_key(b"/secrets/db"), b"password")
+    kept = {b"/owner": b"1", b"app/guard": b'{"root": "\xff"}', b"app/a": b"2"}
+    done, written = run_import(cli, etcd(guard, secret, *(etcd_key(*pair) for pair in kept.items())), len(kept))
+    assert written == {b"/kv/" + key: value for key, value in kept.items()}
+    assert "skipped 2 keys of Tiercast's own store" in done.stderr
 
 
 @pytest.mark.parametrize(
