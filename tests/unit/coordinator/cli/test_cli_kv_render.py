@@ -111,6 +111,7 @@ def test_the_largest_value_fits_into_a_file():
         ("{{ keys('bin') }}", "/kv/binary is not UTF-8"),
         ("{{ key() }}", "wrong arguments"),
         ("{{ key(nothing) }}", "'nothing' is not defined"),
+        ("{{ ('{}' | fromjson).weight }}", "a value has no field 'weight'"),
         ("{{ key('') }}", "must not be empty"),
         ("{{ keys('/acks/') }}", "no snapshot"),
         ("{{ role.name }}", "'role' is not defined"),
@@ -501,5 +502,5 @@ def test_a_leading_slash_with_a_key_prefix_draws_a_hint(cli):
     (cli.folder / "t.j2").write_text("{{ dirs('/svc') | join }}")
     cli.system.answers[Verb.KV_GET] = errors.NotAllowedError("keys under '/svc/' cannot be read")
     result = cli.render("--key-prefix", "/kv//")
-    assert result.exit == 9
+    assert (result.exit, "t.j2, line 1" in result.stderr) == (3, True)
     assert "write 'svc/' in the template" in result.stderr

@@ -9,6 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import services
 from coordinator.cli.commands.keys.render import key_index, snapshot
+from coordinator.client import api_client
 from coordinator.config import findings
 from coordinator.config.compiler import sandbox, template_values, template_warnings
 from coordinator.support import service_messages
@@ -112,11 +113,12 @@ class Functions:
     def _fetch(self, selection: snapshot.Selection) -> snapshot.Values:
         try:
             values = self._reader.read_keys(selection)
-        except errors.NotAllowedError as error:
-            if self._key_prefix == snapshot.USER_KEYS or selection.name.startswith(snapshot.USER_KEYS):
+        except errors.TiercastError as error:
+            is_outside = self._key_prefix != snapshot.USER_KEYS and not selection.name.startswith(snapshot.USER_KEYS)
+            if not is_outside or api_client.code_of(error) not in key_index.DENIED:
                 raise
             hint = f"--key-prefix applies only to relative names, so write {selection.name[1:]!r} in the template"
-            raise errors.NotAllowedError(error.message, hint=hint) from error
+            raise template_values.HintedError(error.message, hint) from error
         _extend_limits(len(values), sum(map(len, values.values())))
         return values
 
