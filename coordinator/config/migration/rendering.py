@@ -59,8 +59,8 @@ def undo_text(migration_plan: steps.MigrationPlan) -> str:
     if last:
         return f"step {last} cannot be undone: {migration_plan.steps[last - 1].final}"
     return (
-        f"to undo this, run `tiercast rollout abort` before step {len(migration_plan.steps)}, or "
-        "`tiercast rollback` after it"
+        f"to undo this, run `tiercast rollout abort` before step {len(migration_plan.steps)} has finished, or "
+        "`tiercast rollback` afterwards"
     )
 
 
