@@ -61,10 +61,15 @@ class Lease:
         self._api = api.on(runtimes.BLOCKING)
         self._process = ownership.current_process()
         self.ttl_s = ttl_s
-        try:
-            await self._request_grant(api)
-        except errors.NotFoundError:  # an outage has delayed the response until the lease had expired
-            await self._request_grant(api)
+        for _ in range(2):
+            with contextlib.suppress(errors.NotFoundError):  # the response was delayed until the lease had expired
+                await self._request_grant(api)
+                break
+        else:
+            raise errors.TimedOutError(
+                f"the coordinator needs longer to grant a lease than its TTL of {ttl_s:g} s",
+                hint="try again, or choose a longer TTL",
+            )
         self._ended = threading.Event()
         self._stops_renewing = threading.Event()
         """Ends the thread of the renewals. That thread would delay the revocation if it were woken before."""

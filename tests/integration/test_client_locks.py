@@ -132,6 +132,19 @@ def test_a_lease_that_has_ended_before_its_grant_is_answered_is_replaced(system,
         assert lease.id != lost[0]
 
 
+def test_a_lock_keeps_waiting_while_every_new_lease_expires_before_its_grant_is_answered(system, monkeypatch):
+    client, request_grant, failures = system.client(), leases.Lease._request_grant, [None] * 3
+
+    async def expire_three_times(lease, api):
+        if failures and not failures.pop():
+            raise tiercast.NotFoundError("the lease does not exist or has expired")
+        await request_grant(lease, api)
+
+    monkeypatch.setattr(leases.Lease, "_request_grant", expire_three_times)
+    with client.lock("overloaded") as lock:
+        assert (lock.held, failures) == (True, [])
+
+
 @on_both_paths
 @with_both_clients
 @pytest.mark.usefixtures("short_limits")

@@ -70,8 +70,13 @@ async def commit(
         result = await space.commit(leased, request)
     except errors.UnknownOutcomeError:
         raise  # the transaction may still attach its keys
-    except errors.TiercastError:
+    except errors.TiercastError as error:
         await _revoke_unrecorded(space, list(entries.values()))
+        names_lease = any(operation.lease for operation in (*arguments.success, *arguments.failure))
+        if isinstance(error, errors.NotFoundError) and not names_lease:
+            raise errors.BusyError(
+                "nothing was written, because the store needed longer than the key's TTL", hint="try again"
+            ) from error
         raise
     attached = () if result.repeated else success if result.succeeded else failure
     await _revoke_unrecorded(space, [entry for ttl_s, entry in entries.items() if ttl_s not in attached])

@@ -266,3 +266,19 @@ async def test_leases_that_0_7_has_left_count_only_once_they_are_renewed(world, 
     async with world.leader():
         await world.wait(HOUR_S / 2 + 5)
         await world.settle()
+
+
+async def test_a_put_whose_ttl_runs_out_before_its_commit_can_be_repeated(world, monkeypatch):
+    async with world.leader():
+        space = world.served.ctx.kv
+        grant = space.grant
+
+        async def grant_and_expire(ttl_s):
+            await space.revoke(lease := await grant(ttl_s))
+            return lease
+
+        with monkeypatch.context() as patch:
+            patch.setattr(space, "grant", grant_and_expire)
+            await world.call(V.KV_PUT, kv.Put(key="a", ttl_s=HOUR_S), "busy")
+        assert await world.item("a") is None
+        assert await world.put("a", ttl_s=HOUR_S)
