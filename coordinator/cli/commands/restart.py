@@ -201,7 +201,7 @@ class RollingRestart:
         waiting, worst = list(batch), exits.Exit.OK
         while waiting:
             for target in tuple(waiting):
-                code = self._check(target, self._console.clock.monotonic() - started)
+                code = self._check(target, started)
                 if code is not None:
                     waiting.remove(target)
                     worst = code or worst
@@ -209,7 +209,7 @@ class RollingRestart:
                 self._deferring_ctrl_c(lambda: self._console.sleep(POLL_S))
         return worst
 
-    def _check(self, target: fleet.Target, elapsed_s: float) -> exits.Exit | None:
+    def _check(self, target: fleet.Target, started: float) -> exits.Exit | None:
         """Check a restarted role once, and print its progress. Return an exit code if the role is ready, has failed
         or has timed out, and None if the restart is still in progress.
         """
@@ -221,6 +221,7 @@ class RollingRestart:
             if api_client.code_of(error) not in errors.TEMPORARY:
                 raise
             problem = error.message
+        elapsed_s = self._console.clock.monotonic() - started  # the request may have waited for a coordinator
         view = responses[0] if responses else None
         state = _state(view) if view is not None else problem
         subject, elapsed = f"{target.role} on {target.server}", durations.format_duration(elapsed_s)
