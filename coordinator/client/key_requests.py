@@ -156,7 +156,7 @@ def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
         return errors.NotFoundError(
             f"changes of {name} are {'no longer' if found.entries else 'not'} recorded",
             hint=key_names.leading_slash_hint(key)
-            or f"add `keys: {{history: [{prefix}]}}` to the document, and run `tiercast apply`",
+            or f"add `keys: {{history: [{prefix}]}}` to a `tiercast/2` document, and run `tiercast apply`",
         )
     if found.mod_revision:
         return errors.NotFoundError(
@@ -165,7 +165,7 @@ def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
             "prefix was listed",
         )
     return errors.NotFoundError(
-        f"{name} does not exist and has no history", hint="to list recent changes, run `tiercast kv history --prefix`"
+        f"{name} does not exist and has no history", hint="for the keys that start with this name, add --prefix"
     )
 
 

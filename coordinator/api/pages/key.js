@@ -40,7 +40,7 @@ export async function key(main, { about, query, who }) {
     if (!await asked([`This writes the value of store revision ${entry.revision} as a new change. ${remark}`, valueDifference(base, entry)], "Revert")) return;
     const revision = await changeKey(entry.key, base?.mod_revision ?? 0, { op: "put", value: entry.value, lease }, entry.encoding);
     if (!revision) throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
-    report(`The key was reverted at store revision ${revision}.`);
+    report(`The key was reverted to the value of store revision ${entry.revision}.`);
     alert.scrollIntoView({ block: "nearest" });
   }, load);
 

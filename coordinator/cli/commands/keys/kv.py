@@ -282,6 +282,9 @@ def _purge(console: session.Session, key: str, form: str, *, prefix: bool) -> in
     entries = wording.count(purged.entries, "history entry", "history entries")
     summary = f"removed {wording.count(purged.deleted, 'key')} and {entries}"
     console.say(printing.format_structured(form, answer.body) or summary)
+    if not purged.deleted and not purged.entries:
+        console.message("nothing was purged, because there is no such key or history; check the name")
+        return exits.Exit.UNEXPECTED
     console.message(_REMAINING_COPIES)
     return exits.Exit.OK
 

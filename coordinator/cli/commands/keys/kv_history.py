@@ -57,12 +57,15 @@ def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
 
 def _row(entry: kv.HistoryEntry, *, with_key: bool) -> tuple[str, ...]:
     unknown = "" if entry.type == "gap" else UNKNOWN
+    note = _NOTES.get(entry.type, f"({entry.type})")
+    if entry.type == "delete" and not entry.revision:
+        note = "(deleted or expired)"
     return (
         str(entry.revision or unknown),
         unknown if entry.time is None else wording.format_time(entry.time),
         entry.account or ("" if entry.type == "expire" else unknown),
         *((wording.escape_line_breaks(entry.name),) if with_key else ()),
-        kv_listing.format_value(entry.data) if entry.type == "put" else _NOTES.get(entry.type, f"({entry.type})"),
+        kv_listing.format_value(entry.data) if entry.type == "put" else note,
     )
 
 

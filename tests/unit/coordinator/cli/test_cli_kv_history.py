@@ -106,3 +106,9 @@ def test_a_purge_names_the_remaining_copies(cli):
     assert (done.out, cli.system.request(Verb.KV_PURGE).key) == ("removed 1 key and 2 history entries\n", "db/password")
     assert "backups" in done.stderr
     assert "change it" in done.stderr
+
+
+def test_a_purge_that_finds_nothing_is_no_success(cli):
+    cli.system.answers[Verb.KV_PURGE] = kv.Purged(revision=9, deleted=0, entries=0)
+    done = cli.run("kv", "del", "db/pasword", "--purge")
+    assert (done.exit, "nothing was purged" in done.stderr) == (1, True)
