@@ -234,7 +234,7 @@ CASES: tuple[Case, ...] = (
                         "remove its users and entities: tiercast admin remove NAME --domain branch, tiercast domains "
                         "detach NAME --domain branch"
                     ),
-                    "delete its keys: tiercast kv del --prefix @branch/",
+                    "delete its keys and their histories: tiercast kv del --purge --prefix @branch/",
                     "then apply this document",
                 ),
                 {"FILE": "branch.export", "NAME": "users"},

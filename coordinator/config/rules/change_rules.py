@@ -285,7 +285,7 @@ def _inhabited_domains(rule_input: document_pair.ChangeRuleInput) -> Iterator[Ob
                     f"remove its users and entities: tiercast admin remove NAME --domain {domain}, tiercast domains "
                     f"detach NAME --domain {domain}"
                 ),
-                f"delete its keys: tiercast kv del --prefix @{domain}/",
+                f"delete its keys and their histories: tiercast kv del --purge --prefix @{domain}/",
                 "then apply this document",
             ),
         )

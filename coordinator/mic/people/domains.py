@@ -17,7 +17,8 @@ from coordinator.domains import accounts
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context, visibility
-from coordinator.store import commands
+from coordinator.mic.state import key_history
+from coordinator.store import commands, port
 from coordinator.support import wording
 
 
@@ -143,7 +144,7 @@ async def read_contents(ctx: context.RequestContext, leaving: Iterable[str] = ()
     the data.
 
     The result covers the accounts and entities of all domains. `leaving` lists the domains that the change removes.
-    For those domains, the result also says whether they have keys under `/kv/`.
+    For those domains, the result also says whether they have keys or histories of keys under `/kv/`.
 
     Hold the write lock if a decision depends on the result.
     """
@@ -167,10 +168,21 @@ async def read_contents(ctx: context.RequestContext, leaving: Iterable[str] = ()
         for domain in {*account_counts, *entity_counts}
     }
     for domain in leaving:
-        if (await ctx.store.scan(key_access.of_domain(domain), limit=1)).items:
-            text = f"keys under {key_access.of_domain(domain).decode()}"
+        if text := await _describe_keys(ctx.store, key_access.of_domain(domain)):
             inhabited[domain] = f"{inhabited[domain]} and {text}" if domain in inhabited else text
     return DomainContents(attached, inhabited)
+
+
+async def _describe_keys(store: port.Store, prefix: bytes) -> str:
+    """Say what is stored under a domain's prefix, or return an empty string. The histories of deleted keys count,
+    because the accounts of a later domain with the same name could read their values.
+    """
+    if (await store.scan(prefix, limit=1)).items:
+        return f"keys under {prefix.decode()}"
+    for records in (key_history.DELETIONS, key_history.ENTRIES):  # in this order, because a deletion becomes entries
+        if any(key_history.concerns(item, prefix) for item in (await store.scan(records)).items):
+            return f"the history of deleted keys under {prefix.decode()}"
+    return ""
 
 
 def _nonzero_counts(account_count: int, entity_count: int) -> tuple[tuple[int, str, str], ...]:

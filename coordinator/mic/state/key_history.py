@@ -77,6 +77,15 @@ def entry_puts(store_key: bytes, entry: Entry) -> tuple[commands.Put, ...]:
     return commands.Put(value_key(store_key), entry.value), commands.Put(store_key, encode(without_value))
 
 
+def concerns(record: port.KeyValue, prefix: bytes) -> bool:
+    """Return whether a stored entry belongs to a key with a prefix, or a stored deletion may add such an entry."""
+    if record.key.startswith(ENTRIES):
+        return ENTRY.decode(record.value).key.startswith(prefix)
+    deletion = DELETION.decode(record.value)
+    overlaps = deletion.covers(prefix) or any(start.startswith(prefix) for start, _end in deletion.ranges)
+    return overlaps and not deletion.is_purge
+
+
 def with_explicit_revisions(items: Iterable[port.KeyValue]) -> Iterator[port.KeyValue]:
     """Yield a store's items for a copy in which every key gets a new revision, as in a restore into etcd."""
     for item in items:

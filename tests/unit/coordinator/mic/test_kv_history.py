@@ -15,7 +15,7 @@ from coordinator.mic.kv import history
 from coordinator.mic.state import key_history, keys
 from coordinator.runtime.store import etcd
 from coordinator.store import commands
-from tests.support import conditions, etcd_cluster, mic_world, people_world
+from tests.support import builders, conditions, etcd_cluster, mic_world, people_world
 
 pytestmark = pytest.mark.anyio
 V = base.Verb
@@ -354,3 +354,25 @@ async def test_a_history_needs_the_rights_for_its_key(world):
         for prefix in ("/kv", "/kv-history/"):
             await world.call(V.KV_GET, kv.Range(key=prefix, prefix=True), "not_allowed")
             await world.call(V.KV_HISTORY, kv.ReadHistory(key=prefix, prefix=True), "not_allowed")
+
+
+@pytest.mark.parametrize("is_entry_stored", [True, False])
+async def test_a_domain_cannot_leave_the_history_of_its_keys_to_a_later_domain(world, is_entry_stored):
+    listed, removed = (
+        msgspec.structs.replace(one, schema=model.SOURCE_SCHEMA, keys=model.Keys(history=("/kv/",)))
+        for one in (builders.document(), people_world.without_branch())
+    )
+    async with world.leader():
+        await world.put("@branch/password", "hunter2")
+        assert (await world.apply(world.served, listed))[0] == ""
+        await world.put("flags/a", "on")
+        with contextlib.nullcontext() if is_entry_stored else world.losing_background_writes():
+            await world.call(V.KV_DELETE, kv.Delete(key="@branch/", prefix=True))
+            if is_entry_stored:
+                await world.stored()
+            code, answer = await world.apply(world.served, removed)
+        assert code == "refused"
+        assert "contains the history of deleted keys under /kv/@branch/" in answer["detail"]
+        await world.call(V.KV_PURGE, kv.Purge(key="@branch/", prefix=True))
+        code, answer = await world.apply(world.served, removed)
+        assert code == "", answer
