@@ -75,8 +75,8 @@ async def session(system, name):
             yield server
 
 
-async def list_outbox(system, template):
-    keys = model.Keys(report=(STATUS,), outbox=(template,))
+async def list_outbox(system, template, history=()):
+    keys = model.Keys(report=(STATUS,), outbox=(template,), history=history)
     document = msgspec.structs.replace(shops.document(80), schema=model.SOURCE_SCHEMA, keys=keys)
     code, answer = await system.world.apply(system.at, document)
     assert code == "", answer
@@ -85,9 +85,9 @@ async def list_outbox(system, template):
 
 
 @contextlib.asynccontextmanager
-async def running():
+async def running(history=()):
     async with secret_world.running() as system:
-        await list_outbox(system, SALES)
+        await list_outbox(system, SALES, history)
         yield system
 
 
@@ -273,3 +273,41 @@ async def test_another_server_that_got_a_dead_machines_outbox_delivers_only_what
             assert await rescuer.deliver(rescuer.signed([1])) == 2
             assert await rescuer.deliver(rescuer.signed([3])) == 3
         assert list(await stored(system, b"/kv/sales/n3/")) == [messages.Position(RUN, 3).id.encode()]
+
+
+async def changes(system, prefix):
+    """Return the history of a prefix, newest first, as the type and the account of each entry."""
+    code, answer = await system.ask(base.Verb.KV_HISTORY, kv.ReadHistory(key=prefix, prefix=True))
+    assert code == "", answer
+    return [(entry.type, entry.account) for entry in msgspec.convert(answer, kv.History).entries]
+
+
+async def test_the_history_of_a_reported_key_names_its_server_and_is_purged_only_after_the_server_deletes_the_key():
+    async with running(history=("status/",)) as system, session(system, "n2") as server:
+        purge = kv.Purge(key="status/n2/till")
+        for value in (b"open", b"hunter2", b"hunter2"):
+            await server.deliver(server.signed(report=messages.Report(STATUS, b"", value, {b"till": value}, [])))
+        for request in (purge, kv.Purge(key="status/", prefix=True)):
+            assert (await system.ask(base.Verb.KV_PURGE, request))[0] == "not_allowed"
+        assert await changes(system, "status/") == [("put", "server n2")] * 2
+        await server.deliver(server.signed(report=messages.Report(STATUS, b"hunter2", b"empty", {}, [b"till"])))
+        assert await changes(system, "status/") == [("delete", "server n2"), *[("put", "server n2")] * 2]
+        code, answer = await system.ask(base.Verb.KV_PURGE, purge)
+        assert (code, answer["entries"]) == ("", 3)
+        assert (await changes(system, "status/"), await stored(system, b"/kv-history/")) == ([], {})
+
+
+async def test_the_history_of_an_outbox_names_the_server_and_the_consumer_and_a_purged_entry_does_not_return():
+    async with running(history=("sales/",)) as system, session(system, "n2") as server:
+        await server.deliver(server.signed([1, 2]))
+        take = await consumer(system)
+        (first,) = await take()
+        (second,) = await take(done=first)
+        assert await changes(system, first) == [("delete", "admin"), ("put", "server n2")]
+        code, answer = await system.ask(base.Verb.KV_PURGE, kv.Purge(key="sales/n2/", prefix=True))
+        assert (code, answer["deleted"], answer["entries"]) == ("", 1, 3)
+        assert await stored(system, b"/kv-history/") == {}
+        assert await server.deliver(server.signed([1, 2, 3])) == 3
+        (third,) = await take(done=second)
+        assert third > second
+        assert await changes(system, "sales/") == [("put", "server n2")]
