@@ -5,8 +5,11 @@ watch follows them, while a response is lost or the active coordinator restarts.
 import asyncio  # noqa: TID251 the client is built on it
 import contextlib
 
+import msgspec
+
 import tiercast
 from coordinator import errors
+from coordinator.apitypes import kv
 from tests.simulation.chain import registry
 from tests.simulation.chain.actions import coordinators, machines
 from tests.simulation.chain.records import BrokenPromiseError
@@ -15,6 +18,7 @@ from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import LOCAL_S, NETWORK
 from tiercast import aio
 
+PREFIX = "/kv/direct/"
 ROUNDS = 3
 TTL_S, CATCH_UP_S, QUIET_S, LONGEST_S = 20.0, 60.0, 30.0, 900.0
 
@@ -91,14 +95,14 @@ def use_direct_connections(world, what):
         if what == "restart":
             KERNEL.after(0.2, machines.cut_power, world, active.name, 2)
 
-    program = _Program(f"/kv/direct/{KERNEL.number()}/", inject_fault)
+    program = _Program(f"{PREFIX}{KERNEL.number()}/", inject_fault)
     process = kernel.Process(world.desk, "program")
     process.streams = standard_library.Streams()
     KERNEL.start(process, lambda: asyncio.run(program.run()))
     if not KERNEL.run(LONGEST_S, lambda: not process.is_alive):
         raise BrokenPromiseError("P7", "the calls of the Python client do not end")
     world.tell(f"acknowledged {program.acknowledged}; direct: {program.is_direct}")
-    world.notes["direct program"] = program
+    world.notes.setdefault("direct programs", []).append(program)
     for violation in program.check(is_calm=is_calm):
         raise BrokenPromiseError("keys", violation)
 
@@ -106,6 +110,45 @@ def use_direct_connections(world, what):
 @registry.action(weight=0)
 def expect_direct_calls(world):
     """For stories: the last program had a direct connection, and all of its calls have succeeded."""
-    program = world.notes["direct program"]
+    program = world.notes["direct programs"][-1]
     if not program.is_direct or len(program.acknowledged) != 2 * ROUNDS or program.stored is None:
         raise BrokenPromiseError("story", f"only {program.acknowledged} were written; direct: {program.is_direct}")
+
+
+@registry.action(weight=0)
+def keep_direct_history(world):
+    """For stories: list the programs' prefix in `keys.history`."""
+    _list_prefixes(world, [PREFIX])
+
+
+def _list_prefixes(world, prefixes):
+    def is_active():
+        result = world.tiercast("kv", "usage", "-o", "json", quiet=True)
+        return not result.status and result.json().get("history_prefixes", []) == prefixes
+
+    world.apply(lambda document: document.setdefault("keys", {}).update(history=prefixes), must=True)
+    if not world.wait_for(CATCH_UP_S, is_active, 1.0):
+        raise BrokenPromiseError("story", f"the prefixes with a history have not become {prefixes}")
+
+
+@registry.action(weight=0)
+def expect_direct_history(world):
+    """For stories: each put of the programs has one entry, and their locks have none. Another account then changes two
+    keys, of which one is changed while the prefix is not listed. That change must follow a gap and name no account.
+    """
+    items = [item for program in world.notes["direct programs"] for item in program.stored]
+    expected = {item.key: [("put", "ada", "")] for item in items}
+    recorded, missed = items[0].key, items[-1].key
+    world.tiercast("admin", "add", "deploy", "--role", "operator", "--no-password", must=True)
+    token = world.tiercast("admin", "token", "create", "deploy", must=True, quiet=True).output.strip()
+    world.tiercast("kv", "put", recorded, "recorded", token=token, must=True)
+    expected[recorded] += [("put", "deploy", "recorded")]
+    _list_prefixes(world, [])
+    world.tiercast("kv", "put", missed, "missed", token=token, must=True)
+    expected[missed] += [("gap", "", ""), ("put", "", "missed")]
+    _list_prefixes(world, [PREFIX])
+    result, found = world.tiercast("kv", "history", PREFIX, "--prefix", "-o", "json", must=True), {}
+    for entry in reversed(msgspec.json.decode(result.output, type=kv.History).entries):
+        found.setdefault(entry.key, []).append((entry.type, entry.account, entry.value))
+    if found != expected:
+        raise BrokenPromiseError("keys", f"the histories are {found} instead of {expected}")
