@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster, observe
+from tests.integration import key_histories
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
 
@@ -49,6 +50,18 @@ class SingleServer:
     def down(self) -> None:
         assert self.world.run("server", "stop", "--dir", str(self.directory)).code == 0
         assert self.world.shells.pop("c1").wait(60) == 0
+
+    def back_up_and_restore(self) -> None:
+        """Create a backup, lose the server's directory, and start the server again from the archive."""
+        passphrase, words = "a few words for the archive\n", ("archive.tcb", "--passphrase-file", "-")
+        created = self.world.run("backup", "create", "-o", *words, given=passphrase)
+        assert created.code == 0, created
+        self.down()
+        shutil.rmtree(self.directory)
+        options = ("--address", C1.address, "--listen", "1s", "--yes", "--dir", str(self.directory))
+        restored = self.world.run("server", "restore", *words, *options, given=passphrase)
+        assert restored.code == 0, restored
+        self.up()
 
     def store(self, *words: str) -> cluster.Ran:
         return self.world.run("store", *words, "--dir", str(self.directory))
@@ -109,6 +122,17 @@ def test_store_is_inspected_saved_and_restored(single_server: SingleServer) -> N
     assert single_server.store("check").code == 0
     single_server.up()
     assert "needs recovery" not in single_server.coordinator()
+    check_history_survives_a_backup(single_server)
+
+
+def check_history_survives_a_backup(single_server: SingleServer) -> None:
+    document = single_server.world.root / "history.yaml"
+    document.write_text(DOCUMENT.replace("tiercast/1", "tiercast/2") + key_histories.SECTION)
+    applied = single_server.world.run("apply", str(document), "--yes", "--wait", "all")
+    assert applied.code == 0, applied
+    entries = key_histories.write(single_server.world)
+    single_server.back_up_and_restore()
+    key_histories.check_restored(single_server.world, entries)
 
 
 def test_a_snapshot_older_than_what_was_issued_is_served_read_only(single_server: SingleServer) -> None:
