@@ -14,6 +14,7 @@ from coordinator import errors, limits
 from coordinator.cli import exits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
+from tests.integration import key_histories
 from tests.integration import two_site_cluster as clusters
 from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands
 
@@ -68,6 +69,7 @@ class System:
         self.world = running
         self.etcd = cluster
         self.revision = 1
+        self.has_history = False
         (running.root / "etcd.pem").write_text(cluster.ca_pem)
         (running.root / "etcd.user").write_text(f"mic:{PASSWORD}\n")
         self.address = f"etcd://{cluster.endpoint('e0')}/mine/system"
@@ -85,7 +87,10 @@ class System:
 
     def apply(self, word: str, *mics: str, wait: str = "all") -> demo_cluster.Ran:
         file = self.world.root / f"{word}.yaml"
-        file.write_text(document(word, mics or ("c1",)), encoding="utf-8")
+        text = document(word, mics or ("c1",))
+        if self.has_history:
+            text = text.replace("tiercast/1", "tiercast/2") + key_histories.SECTION
+        file.write_text(text, encoding="utf-8")
         clusters.until(lambda: clusters.mic_answers(self.world), "MIC answers")
         return self.world.run("apply", str(file), "--yes", "--wait", wait, "--timeout", "60s")
 
@@ -237,6 +242,9 @@ def test_mic_goes_on_by_itself_while_etcd_is_upgraded(system: System) -> None:
 
 
 def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> None:
+    system.has_history = True
+    system.settle("recorded")
+    entries = key_histories.write(system.world)
     greeter = observe.holder((PLACES["c2"].address, 9000))
     saved = system.world.root / "saved"
     system.run("store", "snapshot", "-o", str(saved), "--dir", system.dir("c1"))
@@ -264,6 +272,7 @@ def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> N
     assert observe.holder((PLACES["c2"].address, 9000)) == greeter
     assert "\nr2 " in system.run("history").out
     assert system.run("kv", "get", "app/leader").out.strip() == "n1"
+    key_histories.check_restored(system.world, entries)
     system.settle("moved")
     assert "etcd      " in system.run("store", "status", "--dir", system.dir("c1")).out
 
