@@ -330,7 +330,7 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
         screen.close()
     assert process.returncode == 130
     assert out.startswith("running: revision 42")
-    assert {verb for verb, _ in running.mic.calls} == {base.Verb.PLAN, base.Verb.APPLY, ROLLOUT}
+    assert {verb for verb, _ in running.mic.calls} == {base.Verb.WHOAMI, base.Verb.PLAN, base.Verb.APPLY, ROLLOUT}
 
 
 async def test_ctrl_c_at_the_question_changes_nothing(tmp_path: pathlib.Path) -> None:
@@ -344,7 +344,7 @@ async def test_ctrl_c_at_the_question_changes_nothing(tmp_path: pathlib.Path) ->
             await anyio.to_thread.run_sync(lambda: process.wait(timeout=WITHIN_S))
         screen.close()
     assert process.returncode == 130
-    assert [verb for verb, _ in running.mic.calls] == [base.Verb.PLAN]
+    assert [verb for verb, _ in running.mic.calls] == [base.Verb.WHOAMI, base.Verb.PLAN]
 
 
 async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_unanswered(
