@@ -32,6 +32,12 @@ def find_undefined_name(error: Exception) -> str:
     return (match[1] or match[2] or match[3]) if match else ""
 
 
+def is_missing_field(error: Exception) -> bool:
+    """Return whether the undefined name is a field that a value lacks, rather than a variable or a private name."""
+    match = _UNDEFINED.search(_message(error))
+    return bool(match and match[2] and not match[2].startswith("_"))
+
+
 def find_unknown_filter(error: Exception) -> tuple[str, str] | None:
     """Return `filter` or `test`, and the name, if the template has used one that does not exist."""
     match = None if isinstance(error, template_values.HintedError) else _NO_FILTER.search(_message(error))

@@ -60,7 +60,7 @@ def _explain(error: Exception) -> tuple[str, str]:
     if isinstance(error, sandbox.LimitExceededError):
         return redaction.reason(error), "simplify the template"
     if undefined := template_errors.find_undefined_name(error):
-        if "has no attribute" in str(error) and not undefined.startswith("_"):
+        if template_errors.is_missing_field(error):
             return f"a value has no field {undefined!r}", "for an optional field, use the filter `default`"
         provided = (*functions.USAGE, "server", "site")
         hint = f"a template has {', '.join(provided)}; for an optional value, use the filter `default`"
