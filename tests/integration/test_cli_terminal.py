@@ -73,7 +73,7 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
             )
             await left(running)
         assert running.returncode == 130
-        assert {verb for verb, _ in served_system.mic.calls} == {Verb.PLAN, Verb.APPLY, Verb.ROLLOUT}
+        assert {verb for verb, _ in served_system.mic.calls} == {Verb.WHOAMI, Verb.PLAN, Verb.APPLY, Verb.ROLLOUT}
 
 
 class Journal(fake_mic.FakeUpstream):
