@@ -293,6 +293,8 @@ class Keyspace:
         if not success and not failure:
             return arguments, growth
         fingerprint = _fingerprint(arguments) if is_repeatable else b""  # a repetition gets other records
+        if arguments.author.is_purge:  # it must not pass as the repetition of an ordinary deletion
+            fingerprint += b"purge"
         return Branches(
             arguments.compare, arguments.success + success, arguments.failure + failure, fingerprint
         ), growth

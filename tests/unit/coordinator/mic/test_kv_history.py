@@ -376,3 +376,13 @@ async def test_a_domain_cannot_leave_the_history_of_its_keys_to_a_later_domain(w
         await world.call(V.KV_PURGE, kv.Purge(key="@branch/", prefix=True))
         code, answer = await world.apply(world.served, removed)
         assert code == "", answer
+
+
+async def test_a_purge_is_not_mistaken_for_the_repetition_of_a_deletion():
+    world = World()
+    async with world.leader():
+        await world.put("flags/password", "secret")
+        await world.call(V.KV_DELETE, kv.Delete(key="flags/password"), request="same")
+        code, answer = await world.ask(world.served, V.KV_PURGE, kv.Purge(key="flags/password"), request="same")
+        assert code, answer
+        assert (await world.call(V.KV_PURGE, kv.Purge(key="flags/password")))["entries"] == 2
