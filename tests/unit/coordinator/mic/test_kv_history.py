@@ -382,7 +382,7 @@ async def test_a_purge_is_not_mistaken_for_the_repetition_of_a_deletion():
     world = World()
     async with world.leader():
         await world.put("flags/password", "secret")
-        await world.call(V.KV_DELETE, kv.Delete(key="flags/password"), request="same")
+        assert not (await world.ask(world.served, V.KV_DELETE, kv.Delete(key="flags/password"), request="same"))[0]
         code, answer = await world.ask(world.served, V.KV_PURGE, kv.Purge(key="flags/password"), request="same")
-        assert code, answer
-        assert (await world.call(V.KV_PURGE, kv.Purge(key="flags/password")))["entries"] == 2
+        assert (code, answer["entries"]) == ("", 2)
+        assert await world.changes("flags/password") == []
