@@ -54,9 +54,10 @@ CEILINGS = [
 DERIVED = {"UPWARD_TOTAL_BYTES": receiving.TOTAL_BYTES, "UPWARD_PREFIX_BYTES": receiving.prefix_limit(0, 1)}
 OTHER_LIMITS = {
     "the size of one request, response or document": "KV_TXN_BYTES KV_TXN_OPERATIONS KV_PAGE_KEYS KV_PAGE_BYTES "
-    "KV_DELETE_KEYS KV_ETCD_ANSWER_BYTES KV_FORWARDED_BYTES PUBLISHED_PREFIXES",
+    "KV_DELETE_KEYS KV_ETCD_ANSWER_BYTES KV_FORWARDED_BYTES PUBLISHED_PREFIXES KV_HISTORY_PREFIXES",
     "the share of one connection": "KV_ETCD_WATCHES KV_ETCD_CONNECTION_STREAMS KV_ETCD_REQUEST_BYTES "
     "KV_ETCD_RESPONSE_BYTES",
+    "retention, which removes the oldest entry": "KV_HISTORY_ENTRIES",
     "pacing, which refuses nothing": "KV_EVENTS_PER_TURN KV_WRITES_IN_FLIGHT KV_KEYS_PER_REQUEST PUBLISHED_PART_BYTES",
 }
 """The limits that clients cannot use up over time."""
