@@ -382,7 +382,5 @@ async def test_a_purge_is_not_mistaken_for_the_repetition_of_a_deletion():
     world = World()
     async with world.leader():
         await world.put("flags/password", "secret")
-        assert not (await world.ask(world.served, V.KV_DELETE, kv.Delete(key="flags/password"), request="same"))[0]
-        code, answer = await world.ask(world.served, V.KV_PURGE, kv.Purge(key="flags/password"), request="same")
-        assert (code, answer["entries"]) == ("", 2)
-        assert await world.changes("flags/password") == []
+        await world.call(V.KV_DELETE, kv.Delete(key="flags/password", request="same"))
+        await world.call(V.KV_PURGE, kv.Purge(key="flags/password", request="same"), errors.ReusedKeyError.code)
