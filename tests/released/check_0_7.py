@@ -94,7 +94,7 @@ def roll_back_as_team(check: fixture.Check) -> None:
     environment = {"TIERCAST_TOKEN": token["token"]}
     section = (running.root / "files/signs.yaml").read_text(encoding="utf-8")
     (running.root / "root.yaml").write_text(section.replace("daemon", "root"), encoding="utf-8")
-    for command, code in {"validate --app signs root.yaml": 3, "rollback --app default --dry-run": 9}.items():
+    for command, code in {"validate --app signs root.yaml": 3, "rollback --app default --to 1 --dry-run": 9}.items():
         ran = running.run(*command.split(), environment=environment)
         check.same(code, ran.code, f"exit code of `{command}` with the team's token")
     running.converged()
@@ -110,12 +110,17 @@ def expire_key(check: fixture.Check) -> None:
     check.same("short", stored.out, "the key before it expired")
 
 
+def wait_for_branch(check: fixture.Check) -> None:
+    """The history shows the active revision as running until the branch has reported."""
+    check.system.converged()
+
+
 def have_no_mode(check: fixture.Check) -> None:
     check.same([], check.system.ask("status")["compatibility_modes"], "compatibility modes")
 
 
 def parts(_name: str, more: fixture.Part) -> tuple[fixture.Part, ...]:
     """Return the steps for the fixture, in order."""
-    stored = (check_0_4.head_office, check_0_4.history, check_0_4.source, check_0_1.keys)
+    stored = (check_0_4.head_office, wait_for_branch, check_0_4.history, check_0_4.source, check_0_1.keys)
     changes = (have_no_mode, repeat_requests, release_lock, roll_back_as_team, expire_key)
     return (start_branch, *stored, *changes, more, check_0_1.end)
