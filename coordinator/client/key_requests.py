@@ -165,7 +165,8 @@ def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
             "prefix was listed",
         )
     return errors.NotFoundError(
-        f"{name} does not exist and has no history", hint="for the keys that start with this name, add --prefix"
+        f"{name} does not exist and has no history",
+        hint="for the keys that start with this name, run `tiercast kv history` with the name and --prefix",
     )
 
 
