@@ -26,7 +26,7 @@ from coordinator.support import redaction
 
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+_CONTROL = r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"  # slow to compile, and rarely needed
 _COLOUR_CODE = re.compile(r"\x1b\[[0-9;:]*[mK]")  # grep and gcc add K to each colour
 parsed = contexts.parsed
 Paint = Callable[[str], str]
@@ -328,7 +328,7 @@ def strip_colours(text: str) -> str:
 
 def clean(text: str) -> str:
     """Remove colour codes, and replace characters that would move a terminal's cursor or change the text direction."""
-    return _CONTROL.sub("\ufffd", strip_colours(text))
+    return text if text.isprintable() else re.sub(_CONTROL, "\ufffd", strip_colours(text))
 
 
 def current() -> Session:

@@ -38,9 +38,11 @@ def annotate_hint(console: session.Session, hint: str, release: str = "") -> str
     """Return a hint with a note about the commands that the reader may not run. `release` is the ID of the release on
     which the commands act, if it is known. If the reader's rights cannot be fetched, the hint stays as it is.
     """
+    first_words = re.findall(r"`tiercast (\w+)", hint)
     advised = [
         (match[1], match[2].split(), role, scope)
         for pattern, role, scope in _REQUIREMENTS
+        if any(word in pattern for word in first_words)  # compiling every pattern would slow down `status`
         for match in re.finditer(rf"`tiercast ({pattern})\b([^`]*)`", hint)
     ]
     if not advised or "an administrator" in hint:
