@@ -122,9 +122,11 @@ def select(
     if not end or end == start + b"\0":
         item = keys.get(start)
         return ((item,) if item is not None else (), False)
+    if not limit:
+        return tuple(keys.between(start, end)[1]), False
     result: list[port.KeyValue] = []
     for _key, item in keys.pairs(start, end):
-        if limit and len(result) == limit:
+        if len(result) == limit:
             return tuple(result), True
         result.append(item)
     return tuple(result), False
