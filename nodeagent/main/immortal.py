@@ -11,6 +11,7 @@ import sys
 import types
 
 _IMMORTAL_COUNT = 2**32 - 1
+_BATCH = 512
 
 
 def is_supported() -> bool:
@@ -27,14 +28,15 @@ def mark_all() -> None:
     if not is_supported():
         return
     set_count = ctypes.PYFUNCTYPE(None, ctypes.c_void_p, ctypes.c_ssize_t)(("_Py_SetRefcnt", ctypes.pythonapi))
+    count, get_count, mortal_below = ctypes.c_ssize_t(_IMMORTAL_COUNT), sys.getrefcount, _IMMORTAL_COUNT // 2
     pending = gc.get_objects()
     while pending:
-        item = pending.pop()
-        if sys.getrefcount(item) > _IMMORTAL_COUNT // 2 or item is pending:
-            continue
-        set_count(id(item), _IMMORTAL_COUNT)
-        pending += gc.get_referents(item)
-        if type(item) is types.CodeType:  # the collector does not look into code, or at keys that are strings
-            pending += (item.co_consts, item.co_names, item.co_name, item.co_qualname, item.co_filename)
-        elif type(item) is dict:
-            pending += item
+        batch = {id(item): item for item in pending[-_BATCH:] if get_count(item) < mortal_below and item is not pending}
+        del pending[-_BATCH:]
+        pending += gc.get_referents(*batch.values())
+        for address, item in batch.items():
+            set_count(address, count)
+            if type(item) is types.CodeType:  # the collector does not look into code, or at keys that are strings
+                pending += (item.co_consts, item.co_names, item.co_name, item.co_qualname, item.co_filename)
+            elif type(item) is dict:
+                pending += item
