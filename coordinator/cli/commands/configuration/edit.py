@@ -20,6 +20,7 @@ from coordinator.client import api_client
 from coordinator.config import model
 
 IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time
+UNATTENDED_ATTEMPTS = 10  # without a terminal, the editor may be a script that never gives up
 _MUST_WAIT = (
     "if your editor opens its own window, make it wait until the file is closed: VISUAL='code --wait' tiercast edit"
 )
@@ -38,8 +39,9 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     """Edit the active document and apply the result.
 
     The command opens the document's original text in $VISUAL or $EDITOR. If the edited document is invalid, the
-    editor opens again, with a comment above each line that has an error. The change is applied only if no other
-    revision has become active since the document was opened.
+    editor opens again, with a comment above each line that has an error. Without a terminal, the command gives up after
+    ten invalid versions. The change is applied only if no other revision has become active since the document was
+    opened.
     """
     console = session.current()
     rollout = rollout_options.pop_request_fields(given)
@@ -79,6 +81,7 @@ def _edit_until_done(
     """Open the editor repeatedly until the text is applied or the user gives up, and return the exit code."""
     active, texts = fetched
     rejection: findings.InvalidError | None = None
+    attempts = 0
     while True:
         before, opened = texts.files, console.clock.monotonic()
         texts.edit(() if rejection is None else rejection.findings)
@@ -94,6 +97,9 @@ def _edit_until_done(
         try:
             planned = review.fetch_plan(client, source, rollout)
         except findings.InvalidError as invalid:
+            attempts += 1
+            if attempts >= UNATTENDED_ATTEMPTS and not console.terminal:
+                raise
             console.message(findings.lines(invalid.findings, invalid.texts))
             rejection = invalid
             continue

@@ -126,6 +126,8 @@ def get(  # noqa: PLR0913 one for each option
 def _report_nothing_found(console: session.Session, key: str, *, prefix: bool) -> int:
     """Explain an empty result of `kv get`, and return the exit code. A prefix without keys is no error."""
     hint = key_names.leading_slash_hint(key)
+    if not hint and not prefix and key.endswith("/"):
+        hint = "add --prefix to list the keys that start with this name"
     if hint or not prefix:
         console.message(f"{'no key has the prefix' if prefix else 'no such key'}: {wording.escape_line_breaks(key)}")
     if hint:
@@ -350,7 +352,7 @@ def _txn_result_lines(done: apitypes_kv.Done) -> Iterator[str]:
 @_PREFIX
 @click.option("--rev", type=click.IntRange(min=0), default=0, help="Start the watch at this store revision.")
 @click.option("--initial", is_flag=True, help="Start with a `put` for each key that currently exists.")
-@click.option("--previous", is_flag=True, help="Also print the value that a key had before each change.")
+@click.option("--previous", "--prev-kv", is_flag=True, help="Also print the value that a key had before each change.")
 @kv_published.local_options
 @options.system
 @printing.output_option("plain", "json")

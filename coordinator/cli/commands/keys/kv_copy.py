@@ -54,7 +54,7 @@ def export(prefix: str) -> int:
     """Print keys and their values as JSON lines, which `tiercast kv import` can read.
 
     If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
-    revision. Keys that are attached to a lease are skipped, because they expire with the lease.
+    revision. Keys that have a TTL or a lease are skipped, because they expire.
     """
     console = session.current()
     wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}

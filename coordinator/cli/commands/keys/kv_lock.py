@@ -182,7 +182,7 @@ class _KillTimer:
     "--timeout",
     type=options.Duration(),
     default=None,
-    help="Stop waiting for the lock after this time [default: never].",
+    help="Stop waiting for the lock after this time, and exit with code 6 [default: never].",
 )
 @click.option(
     "--limit",

@@ -106,6 +106,14 @@ def test_what_is_not_applied_is_never_lost(
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
 
 
+def test_without_a_terminal_an_editor_that_keeps_failing_is_not_opened_for_ever(cli, tmp_path):
+    cli.system.answers[Verb.PLAN] = base.Problem("invalid", "no", "", (fake_mic.FINDING,))
+    seen = editor(cli, tmp_path, "text += '#' * (count < 12)")
+    done = cli.run("edit", "--yes")
+    assert (done.exit, len(list(seen.iterdir()))) == (3, 10)
+    assert "your text is saved in" in done.stderr
+
+
 def test_names_that_lead_out_of_the_folder_get_others(cli: terminal.Terminal, tmp_path: pathlib.Path) -> None:
     cli.system.answers[Verb.SHOW] = base.Shown(
         fake_mic.REVISION, (base.File("/etc/a.yaml", "a"), base.File("../a.yaml", "b"))

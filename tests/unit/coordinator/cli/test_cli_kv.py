@@ -88,6 +88,7 @@ def test_a_missing_key_is_reported_in_the_message_and_the_exit_code(cli: termina
     cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=9, items=())
     done = cli.run("kv", "get", "none")
     assert (done.exit, done.out, done.stderr) == (1, "", "no such key: none\n")
+    assert "add --prefix" in cli.run("kv", "get", "none/").stderr
     assert cli.run("kv", "get", "none", "--prefix").exit == 0
 
 
@@ -138,10 +139,11 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: t
     assert revisions == [0, 43, 43, 43, 45]
 
 
-def test_a_watch_prints_previous_values_on_request(cli):
+@pytest.mark.parametrize("option", ["--previous", "--prev-kv"])
+def test_a_watch_prints_previous_values_on_request(cli, option):
     gone = kv.Event(type="delete", item=Item(key="/kv/app/leader", mod_revision=44), previous=fake_mic_kv.ITEM)
     cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=44, events=(gone,)), KeyboardInterrupt()]
-    done = cli.run("kv", "watch", "app/leader", "--previous")
+    done = cli.run("kv", "watch", "app/leader", option)
     assert done.out == "42  was     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
     assert cli.system.request(Verb.KV_WATCH).previous
     assert cli.run("kv", "watch", "app/leader", "--previous", "--", "true").exit == 64
