@@ -191,22 +191,27 @@ def _memory(folder: Folder) -> str:
     return markdown.table((figures[0].case, "Proportional memory (PSS)"), lines)
 
 
-def _value(figures: Iterable[measures.Measure], system: str, ending: str, figure: str) -> str:
-    """Return a figure with its unit, or a dash if it was not measured."""
+def _find(figures: Iterable[measures.Measure], system: str, ending: str, figure: str) -> float | None:
     for one in figures:
         if one.case.startswith(f"{system}, ") and one.case.endswith(ending) and one.figure == figure:
-            unit = "µs" if "_us" in figure else figure.rpartition("_")[2]
-            return f"{one.value:,.{int(unit == 's')}f} {unit}"
-    return "-"
+            return one.value
+    return None
+
+
+def _value(figures: Iterable[measures.Measure], system: str, ending: str, figure: str) -> str:
+    """Return a figure with its unit, or a dash if it was not measured."""
+    value, unit = _find(figures, system, ending, figure), "µs" if "_us" in figure else figure.rpartition("_")[2]
+    return "-" if value is None else f"{value:,.{int(unit == 's')}f} {unit}"
 
 
 def _kv(folder: Folder) -> str:
     figures = measures.medians(folder.figures("kv"))
-    rows = [
-        (title, *(_value(figures, system, *key) for system in ("tiercast etcd listener", "etcd")))
-        for title, key in KV.items()
-    ]
-    return markdown.table(("Measurement", "Tiercast", "etcd"), rows)
+    systems, rows = ("tiercast etcd listener", "etcd"), []
+    for title, key in KV.items():
+        ours, theirs = (_find(figures, system, *key) for system in systems)
+        ratio = f"{ours / theirs:.2f}" if ours and theirs else "-"
+        rows.append((title, *(_value(figures, system, *key) for system in systems), ratio))
+    return markdown.table(("Measurement", "Tiercast", "etcd", "Ratio"), rows)
 
 
 def _kv_restart(folder: Folder) -> str:

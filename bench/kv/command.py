@@ -5,6 +5,7 @@ local socket.
 """
 
 import asyncio
+import contextlib
 import functools
 import pathlib
 import resource
@@ -193,20 +194,19 @@ async def _restarts(keys: int) -> list[measures.Measure]:
 
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:
-    result: list[measures.Measure] = []
     if {"etcd-api", "etcd"} & set(wanted):
         systems.check_extra()
-    if {"https", "etcd-api"} & set(wanted):
-        async with systems.ours() as running:
+    async with contextlib.AsyncExitStack() as stack:
+        own: list[systems.System] = []
+        if {"https", "etcd-api"} & set(wanted):
+            running = await stack.enter_async_context(systems.ours())
             await asyncio.to_thread(systems.keep_history, running)
             for name, connected in (("https", systems.Http.connect), ("etcd-api", systems.listener)):
                 if name in wanted:
-                    async with connected(running) as system:
-                        result += await _measure_system(system, seconds, events, has_history=True)
-    if "etcd" in wanted and shutil.which("etcd"):
-        async with systems.etcd_member() as system:
-            result += await _measure_system(system, seconds, events)
-    return result
+                    own.append(await stack.enter_async_context(connected(running)))
+        has_etcd = "etcd" in wanted and shutil.which("etcd")
+        peers = [await stack.enter_async_context(systems.etcd_member())] if has_etcd else []
+        return await _measure_systems(own, peers, seconds, events)
 
 
 async def _failovers(wanted: Sequence[str], rounds: int) -> list[measures.Measure]:
@@ -224,17 +224,20 @@ async def _failovers(wanted: Sequence[str], rounds: int) -> list[measures.Measur
     return result
 
 
-async def _measure_system(
-    system: systems.System, seconds: float, events: int, *, has_history: bool = False
+async def _measure_systems(
+    own: Sequence[systems.System], peers: Sequence[systems.System], seconds: float, events: int
 ) -> list[measures.Measure]:
     result: list[measures.Measure] = []
+    compared = [*own, *peers]
     try:
         for clients in load.CLIENTS:
-            result += await load.puts(system, clients, seconds)
-            result += await load.recorded_puts(system, clients, seconds) if has_history else []
+            result += await load.take_turns(load.puts, compared, clients, seconds)
+            for system in own:
+                result += await load.recorded_puts(system, clients, seconds)
         for clients in load.CLIENTS:
-            result += await load.gets(system, clients, seconds)
-        result += await load.events(system, events)
+            result += await load.take_turns(load.gets, compared, clients, seconds)
+        for system in compared:
+            result += await load.events(system, events)
     except* errors.TiercastError as several:
         raise several.exceptions[0] from None
     return result

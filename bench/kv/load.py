@@ -23,6 +23,7 @@ READ_KEYS = 100
 RECORDED_KEYS = 50
 WATCHERS = 16  # half of the long polls that one WS allows
 SEEN_S = 60.0
+TURN_S = 1.0  # the kernel reports CPU time in steps of 10 ms
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
@@ -64,6 +65,21 @@ def _read(pids: Sequence[int], name: str) -> Iterator[str]:
     for pid in pids:
         with contextlib.suppress(OSError):
             yield pathlib.Path(f"/proc/{pid}/{name}").read_text()
+
+
+async def take_turns(
+    measure: Callable[[systems.System, int, float], Awaitable[list[measures.Measure]]],
+    compared: Sequence[systems.System],
+    clients: int,
+    seconds: float,
+) -> Sequence[measures.Measure]:
+    """Measure each system for `seconds`, and return the medians of its turns. The systems take turns, so that a change
+    in the machine's speed affects all of them alike.
+    """
+    turns, figures = max(1, round(seconds / TURN_S)), []
+    for _, system in itertools.product(range(turns), compared):
+        figures += await measure(system, clients, seconds / turns)
+    return measures.medians(figures)
 
 
 async def puts(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:

@@ -6,11 +6,12 @@ worker processes.
 
 import asyncio
 import contextlib
+import itertools
 import pathlib
 import statistics
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from bench import measures
@@ -18,7 +19,7 @@ from bench.demo import cleanup, observe
 from bench.kv import etcd_client, load, systems
 from bench.store import etcd, ours
 
-ROUNDS = 3
+ROUNDS = 5
 BATCH_KEYS = 100
 WRITERS = 4
 SETTLE_S = 2.0  # between the import and the first kill, for a snapshot that is being written
@@ -36,7 +37,7 @@ class _Member(NamedTuple):
 
 async def measure(keys: int) -> list[measures.Measure]:
     """Return the median times until the first get and until the first put, for Tiercast and for etcd."""
-    async with systems.ours() as world:
+    async with systems.ours() as world, contextlib.AsyncExitStack() as stack:
         server = _Member(
             systems.LISTENER,
             systems.etcd_port(world, systems.C1),
@@ -44,34 +45,42 @@ async def measure(keys: int) -> list[measures.Measure]:
             start=lambda: asyncio.to_thread(world.start, "c1"),
             pids=lambda: [process.pid for process in cleanup.belonging(world.directory("c1"))],
         )
-        figures = await _measure_member(server, keys)
-    with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as base:
-        peer = etcd.Etcd(pathlib.Path(base), 1)
-        try:
-            await peer.launch()
-            endpoint = etcd_client.Endpoint(f"{ours.HOST}:{peer.port}")
-            member = _Member("etcd", endpoint, peer.close, peer.launch, lambda: peer.pids)
-            return figures + await _measure_member(member, keys)
-        finally:
-            await peer.close()
+        peer = etcd.Etcd(pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1)
+        stack.push_async_callback(peer.close)
+        await peer.launch()
+        endpoint = etcd_client.Endpoint(f"{ours.HOST}:{peer.port}")
+        return await _take_turns((server, _Member("etcd", endpoint, peer.close, peer.launch, lambda: peer.pids)), keys)
 
 
-async def _measure_member(member: _Member, keys: int) -> list[measures.Measure]:
-    await _wait_for_port(member.endpoint)
-    await _import_keys(member.endpoint, keys)
-    await asyncio.sleep(SETTLE_S)
-    rounds = [await _time_restart(member, _key(keys - 1), _key(keys + number)) for number in range(ROUNDS)]
+async def _take_turns(members: Sequence[_Member], keys: int) -> list[measures.Measure]:
+    """Restart the members in turns, so that a change in the machine's speed affects both. Only one runs at a time.
+
+    A killed process keeps its port for a moment. If its own start followed at once, the client could reach that port,
+    and gRPC's pauses between connection attempts would count as part of the start.
+    """
+    for member in members:
+        await _wait_for_port(member.endpoint)
+        await _import_keys(member.endpoint, keys)
+        await asyncio.sleep(SETTLE_S)
+        await member.kill()
+    rounds: dict[str, list[tuple[float, float, float]]] = {member.name: [] for member in members}
+    for number, member in itertools.product(range(ROUNDS), members):
+        rounds[member.name].append(await _time_start(member, _key(keys - 1), _key(keys + number)))
+        await member.kill()
+    return [figure for name, times in rounds.items() for figure in _to_figures(name, keys, times)]
+
+
+def _to_figures(name: str, keys: int, rounds: Sequence[tuple[float, float, float]]) -> list[measures.Measure]:
     get_s, put_s, foreign = map(statistics.median, zip(*rounds, strict=True))
-    case = f"{member.name}, restart with {keys:,} keys"
+    case = f"{name}, restart with {keys:,} keys"
     return [
         measures.Measure(bench="kv", case=case, figure=figure, value=round(value, 3), foreign=foreign)
         for figure, value in (("first_get_s", get_s), ("first_put_s", put_s))
     ]
 
 
-async def _time_restart(member: _Member, old_key: bytes, new_key: bytes) -> tuple[float, float, float]:
+async def _time_start(member: _Member, old_key: bytes, new_key: bytes) -> tuple[float, float, float]:
     """Return the seconds until the first get and until the first put, and the load of other programs."""
-    await member.kill()
     used, began = load.Used([]), time.monotonic()
     await member.start()
     await _wait_for_port(member.endpoint)

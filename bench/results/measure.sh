@@ -33,7 +33,7 @@ else
   tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="30 10 3 8" many=10000
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
-  convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
+  convergence="--revisions 10" kv="--seconds 7 --failovers 3" store="--rounds 1 --seconds 1"
   kv_python="--seconds 2" kv_keys=300000 outbox="--entries 10000"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
   lines="--servers 100 --sites 10 --revisions 9 --line 80ms --line 80ms,256kbit --line 600ms,256kbit --line 600ms,256kbit,1%"
@@ -88,7 +88,7 @@ mkdir -p "$into" || exit 1
 
 for name in "${wanted[@]}"; do
   began=$SECONDS room=$((last - SECONDS)) longest=360
-  [ "$name" != branches ] || longest=1800
+  case $name in branches|lines|kv) longest=1800 ;; esac
   rm -f "$into/$name.log" "$into/$name.partial"
   if [ $room -lt 45 ]; then
     echo "== $name: skipped after $SECONDS s"; failed=$((failed + 1)); continue

@@ -54,6 +54,18 @@ def test_puts_are_counted_by_the_clock() -> None:
     assert result["put_p50_ms"] <= result["put_p99_ms"]
 
 
+def test_systems_take_turns_and_report_their_medians() -> None:
+    turns, values = [], iter((1, 20, 9, 30, 2, 10))
+
+    async def measure(system, clients, seconds):
+        turns.append((system, clients, seconds))
+        return [measures.Measure(bench="kv", case=system, figure="per_put_ms", value=next(values), foreign=0.0)]
+
+    found = asyncio.run(load.take_turns(measure, ("ours", "peer"), 64, 3.0))
+    assert turns == [("ours", 64, 1.0), ("peer", 64, 1.0)] * 3
+    assert [(one.case, one.value) for one in found] == [("ours", 2), ("peer", 20)]
+
+
 def test_every_watcher_receives_every_put() -> None:
     system = Memory()
     result = figures(asyncio.run(load.events(system, 50)))

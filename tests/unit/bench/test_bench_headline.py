@@ -36,6 +36,8 @@ BRANCHES = (
 KV = (
     ("tiercast https, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 1500),
     ("tiercast etcd listener, puts of 100 bytes, 1 clients", "server_cpu_us_per_put", 557),
+    ("tiercast etcd listener, gets of 100 bytes, 64 clients", "server_cpu_us_per_get", 60),
+    ("etcd, gets of 100 bytes, 64 clients", "server_cpu_us_per_get", 80),
     ("etcd, 3 members, leader frozen", "writes_stopped_s", 1.21),
 )
 LINES = tuple(
@@ -102,7 +104,8 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| NATS, mutual TLS | 30 ms | 1.5 |" in manual
     assert "| At the branch | - | 400 µs | 1.50 |" in manual
     assert "| Get | 3 | 0.50 ms | 2.00 ms (0.25) | - |" in manual
-    assert "| CPU time per put, one member, one client | 557 µs | - |" in manual
+    assert "| CPU time per put, one member, one client | 557 µs | - | - |" in manual
+    assert "| CPU time per get, one member, 64 clients | 60 µs | 80 µs | 0.75 |" in manual
     assert "| Write outage after the leader is frozen | - | 1.2 s |" in manual
     assert "| Until the first put | 3.0 s | 2.0 s | 1.50 |" in manual
     assert "| 600 ms, 256 kbit/s | 642 ms | - | 973 ms | - |" in manual
