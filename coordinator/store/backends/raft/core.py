@@ -97,9 +97,9 @@ class Core:
             # pre-vote. Otherwise, the group elects a leader without delay.
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
 
-    def handle(self, event: messages.Input, now: float) -> tuple[messages.Output, ...]:
+    def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
         """Pass one input to the Raft state machine, and return the outputs that the caller must carry out."""
-        return tuple(_HANDLERS[type(event)](self, event, now))
+        return tuple(_HANDLERS[type(given)](self, given, now))  # a renamed parameter would need a slow wrapper
 
     # Time.
 

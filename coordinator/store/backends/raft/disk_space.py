@@ -101,7 +101,7 @@ class DiskSpace:
         result: list[messages.Input] = []
         size = 0
         for event in inputs:
-            if not proposal_queue.entries_bytes(event):
+            if not proposal_queue.received_bytes(event):
                 result.append(event)
                 continue
             assert isinstance(event, messages.Received)

@@ -432,7 +432,7 @@ class Member:
         now = self._clock.monotonic()
         if now >= self.core.deadline:
             inputs.append(messages.Tick())
-        size = sum(map(proposal_queue.entries_bytes, inputs))
+        size = sum(map(proposal_queue.received_bytes, inputs))
         if not (self.disk_space.full or self.core.full or self.disk_space.needs_reservation(size, now)):
             return inputs
         return await self._reserve_space(size) + self.disk_space.filter_inputs(inputs, size, self.core.term)

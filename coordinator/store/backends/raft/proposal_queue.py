@@ -66,7 +66,7 @@ class ProposalQueue:
             proposal.reject(error)
 
 
-def entries_bytes(event: messages.Input) -> int:
+def received_bytes(event: messages.Input) -> int:
     """Return the number of journal bytes needed for the log entries in a Raft input. The result is 0 unless the
     input is an `AppendEntries` message from the leader.
     """

@@ -150,7 +150,7 @@ class Transport:
                 isinstance(frame, messages.AppendEntries) and not frame.entries
             )
             data = self._encode(frame) if bulk else _ENCODER.encode(frame)
-            outgoing.put(
+            outgoing.enqueue(
                 data,
                 bulk=bulk,
                 is_retried=isinstance(frame, messages.AppendEntries | messages.InstallSnapshot),
@@ -308,7 +308,7 @@ class SendQueue:
         self.is_connected = False
         self._wake.set()
 
-    def put(self, data: bytes, *, bulk: bool, is_retried: bool = False) -> None:
+    def enqueue(self, data: bytes, *, bulk: bool, is_retried: bool = False) -> None:
         """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `is_retried` means
         that the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """

@@ -161,11 +161,11 @@ def test_a_large_entry_that_is_repeated_in_flight_does_not_close_a_slow_connecti
     outgoing.open()
     entry = bytes(limits.STORE_TXN_BYTES)
     for _ in range(5):
-        outgoing.put(entry, bulk=True, is_retried=True)
+        outgoing.enqueue(entry, bulk=True, is_retried=True)
     assert outgoing.is_connected
-    outgoing.put(b"a heartbeat", bulk=False)
+    outgoing.enqueue(b"a heartbeat", bulk=False)
     for _ in range(2):
-        outgoing.put(entry, bulk=True)
+        outgoing.enqueue(entry, bulk=True)
     assert not outgoing.is_connected, "what is said once is not lost in silence"
 
 
