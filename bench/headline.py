@@ -6,6 +6,7 @@ and therefore from a single run. If the folder lacks a figure, or if the figure 
 text stays and the exit code is 1.
 """
 
+import collections
 import contextlib
 import functools
 import itertools
@@ -22,6 +23,7 @@ from bench.kv import python_client
 from bench.lines import run as lines_run
 from bench.propagation.report import results
 from coordinator import errors
+from coordinator.support import wording
 
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _VERSION = re.compile(r"\d+\.\d+\.\d+")
@@ -101,6 +103,17 @@ class Folder:
             raise UnusableError(f"{name}.jsonl was measured on a loaded machine")
         return figures
 
+    def quiet_samples(self, name: str) -> Sequence[measures.Measure]:
+        """Return the samples that other programs did not disturb. Raises `UnusableError` unless those are the majority
+        of each figure's samples.
+        """
+        samples = self.read(name).figures
+        quiet = [one for one in samples if not one.loaded]
+        kept, taken = (collections.Counter(one.key for one in some) for some in (quiet, samples))
+        if any(2 * kept[key] <= count for key, count in taken.items()):
+            raise UnusableError(f"{name}.jsonl was measured on a loaded machine")
+        return quiet
+
 
 def _paragraph(text: str) -> str:
     return textwrap.fill(text, 120, break_on_hyphens=False)
@@ -120,7 +133,11 @@ def _chain(folder: Folder) -> str:
 
 
 def _branches(folder: Folder) -> str:
-    return _captioned(folder, BRANCHES, chain_table.of_day(folder.figures(BRANCHES)))
+    text = _captioned(folder, BRANCHES, chain_table.of_day(folder.quiet_samples(BRANCHES)))
+    disturbed = (one for one in folder.read(BRANCHES).figures if one.loaded and one.figure.endswith("_ms"))
+    for system, count in collections.Counter(one.case.partition(",")[0] for one in disturbed).items():
+        text += f" The table omits {wording.count(count, 'sample')} of {system} during which the machine was loaded."
+    return text
 
 
 def _captioned(folder: Folder, name: str, table: list[list[str]]) -> str:
@@ -326,7 +343,7 @@ def _compare(folder: Folder) -> Iterator[_Comparison]:
             against = python_client.describe_case(f"{python_client.OURS} against {python_client.FASTEST}", 1)
             ratio = calls.get((against, f"{name}_ratio"), own_ms / peer_ms)
             yield _Comparison(task, f"{own_ms:.2f} ms", "etcd", f"{peer_ms:.2f} ms", ratio)
-    branches = measures.medians(folder.figures(BRANCHES))
+    branches = measures.medians(folder.quiet_samples(BRANCHES))
     for name in HEADLINE:
         if len(pair := [one for one in branches if one.figure == name]) == 2:
             ours_text, salt_text = map(chain_table.format_figure, pair)

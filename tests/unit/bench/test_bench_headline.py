@@ -114,6 +114,25 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
 
 
+def test_a_minority_of_loaded_samples_is_omitted_and_reported(tmp_path):
+    def render(*samples):
+        figures = (
+            measures.Measure(bench="chain", case="Salt, 100 branches", figure="one_ms", value=value, foreign=foreign)
+            for value, foreign in samples
+        )
+        (tmp_path / "branches.jsonl").write_text("\n".join(map(measures.line, figures)))
+        (page := tmp_path / "page.md").write_text("<!-- figures: branches -->\nold\n<!-- end of figures -->\n")
+        return headline.update(tmp_path, [page]), page.read_text()
+
+    problems, text = render((9000, 0.5), (2000, 0.0), (4000, 0.0))
+    assert not problems
+    assert "3.0 s (2.0 s to 4.0 s)" in text
+    assert "omits 1 sample of Salt" in text
+    problems, text = render((9000, 0.5), (2000, 0.0))
+    assert "loaded machine" in problems[0]
+    assert "\nold\n" in text
+
+
 def test_the_headline_is_not_rendered_without_a_peer_that_has_the_same_guarantees(tmp_path):
     page, text = tmp_path / "page.md", "<!-- figures: headline -->\nold\n<!-- end of figures -->\n"
     page.write_text(text)
