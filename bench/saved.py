@@ -22,10 +22,13 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
     """One message for each incomplete run, which says how far the run got."""
     where: machine.Machine | None = None
     """The machine on which the results were measured. If the files describe several machines, this is the first."""
+    machines: Sequence[tuple[str, machine.Machine]] = ()
+    """The name and the machine of each file that describes one."""
 
 
 def read(paths: Iterable[pathlib.Path]) -> Saved:
     """Return the content of all files together. Raises `UsageError` with the name of a file that has no results."""
+    paths = list(paths)
     parts = [_part(path) for path in paths]
     return Saved(
         revisions=[result for part in parts for result in part.revisions],
@@ -33,6 +36,7 @@ def read(paths: Iterable[pathlib.Path]) -> Saved:
         figures=[measure for part in parts for measure in part.figures],
         partial=[item for part in parts for item in part.partial],
         where=next((part.where for part in parts if part.where is not None), None),
+        machines=[(path.name, part.where) for path, part in zip(paths, parts, strict=True) if part.where is not None],
     )
 
 

@@ -4,9 +4,10 @@ import pathlib
 import re
 import shutil
 
+import click.testing
 import msgspec
 
-from bench import headline, measures, saved
+from bench import headline, machine, measures, report, saved
 from bench.kv import python_client
 from bench.propagation.report import results
 
@@ -112,6 +113,16 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
+
+
+def test_a_report_of_several_machines_names_the_machine_of_each_file(tmp_path):
+    figure = measures.line(measures.Measure(bench="kv", case="etcd", figure="put_ms", value=1, foreign=0.0))
+    for name in ("fast", "slow"):
+        where = machine.Machine(machine=name, cores=2, memory_bytes=1, kernel="6", python="3", fsync_ms=1, versions={})
+        (tmp_path / f"{name}.jsonl").write_text(f"{msgspec.json.encode(where).decode()}\n{figure}\n")
+    files, page = sorted(map(str, tmp_path.iterdir())), tmp_path / "page.md"
+    assert click.testing.CliRunner().invoke(report.report, [*files, "--markdown", str(page)]).exit_code == 0
+    assert re.findall(r"\| (\w+)\.jsonl \| (\w+),", page.read_text()) == [("fast", "fast"), ("slow", "slow")]
 
 
 def test_a_minority_of_loaded_samples_is_omitted_and_reported(tmp_path):
