@@ -27,6 +27,8 @@ from coordinator.support import redaction
 from coordinator.trust import tls
 
 LOOKED_S: Final = 1.0  # callers that check a member within this time share one result
+STEADY_REQUESTS: Final = 16  # further concurrent requests use the connections for bursts
+IDLE_S: Final = 15.0  # until an unused connection is closed
 
 _NO_SUCH_PATH: Final = 404
 _UNKNOWN, _UNIMPLEMENTED = 2, 12  # gRPC codes
@@ -86,7 +88,8 @@ class Members:
         self._clock = clock
         self._all = [Member(endpoint) for endpoint in used.address.endpoints]
         self._index = 0
-        self._session: aiohttp.ClientSession | None = None
+        self._sessions: dict[bool, aiohttp.ClientSession] = {}
+        self._requests_in_progress = 0
         self._tls = _tls_context(used) if used.ca_pem else None
         self.cluster = 0
         """The cluster id of the first member that responded. All other members must have the same one."""
@@ -124,6 +127,7 @@ class Members:
         module's `RefusedError` if etcd rejects the request.
         """
         now = asyncio.get_running_loop().time
+        self._requests_in_progress += 1
         try:
             async with asyncio.timeout(limit_s) as patience:
                 response = await self.send(member, path, body, headers, connect_s=limit_s)
@@ -138,6 +142,8 @@ class Members:
             raise ConnectionClosedError(
                 errors.NoQuorumError(f"etcd at {member.endpoint} closed the connection: {redaction.reason(error)}")
             ) from error
+        finally:
+            self._requests_in_progress -= 1
         return _decode(member, path, response.status, data, answer)
 
     async def send(
@@ -220,22 +226,29 @@ class Members:
             )
 
     def _ensure_session(self) -> aiohttp.ClientSession:
-        if self._session is None:
+        """Return the pool of connections for a request.
+
+        aiohttp reuses the connection that has been idle for longest, so a few requests per second would keep all
+        connections of an earlier burst open. Bursts therefore have a separate pool, which empties after them.
+        """
+        is_burst = self._requests_in_progress > STEADY_REQUESTS
+        if is_burst not in self._sessions:
             connector = aiohttp.TCPConnector(
                 limit=0,  # each watch holds a connection; callers limit the requests
+                keepalive_timeout=IDLE_S,
                 socket_factory=_socket,
             )
-            self._session = aiohttp.ClientSession(
+            self._sessions[is_burst] = aiohttp.ClientSession(
                 connector=connector,
                 auto_decompress=False,
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,
             )
-        return self._session
+        return self._sessions[is_burst]
 
     async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
+        for session in list(self._sessions.values()):
+            await session.close()
 
 
 def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
