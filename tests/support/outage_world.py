@@ -52,7 +52,7 @@ class Node(raft_world.Node):
         """Drop or reject the inputs for which the disk has no space, as `member` does."""
         self.disk.full = self.world.now < self.full_until
         received = [one for one in inbox if not isinstance(one, messages.Propose)]
-        size = sum(map(proposal_queue.entries_bytes, received))
+        size = sum(map(proposal_queue.received_bytes, received))
         received = self.reserve_space(size) + self.disk_space.filter_inputs(received, size, self.core.term)
         requests = [item for one in inbox if isinstance(one, messages.Propose) for item in one.items]
         return [*received, messages.Propose(self.admitted(requests))] if requests else received
