@@ -184,8 +184,9 @@ def _parse_line(line: str, number: int) -> ImportEntry:
             hint="omit `encoding` if the key and value are plain text",
         ) from None
     except (msgspec.MsgspecError, ValueError) as error:
+        reason = redaction.reason(error) if line.lstrip().startswith("{") else "it is not a JSON object"
         raise errors.UsageError(
-            f"line {number} of the file is invalid: {redaction.reason(error)}",
+            f"line {number} of the file is invalid: {reason}",
             hint="import the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:

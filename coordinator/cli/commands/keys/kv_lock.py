@@ -245,9 +245,10 @@ def _wait_for_lock(console: session.Session, key: str, lease: _LockLease, deadli
                 announced = blocker
             left_s = min(lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic())
             if left_s <= 0:
+                oldest = min(before, key=lambda item: item.create_revision)
                 raise errors.TimedOutError(
                     f"{wording.escape_line_breaks(key)} is still locked after the timeout",
-                    hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
+                    hint=blocker or f"run `tiercast kv lease list` to see who holds the lock's lease, {oldest.lease}",
                 )
             _wait_for_change(console, key, lease, (before, revision), left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:

@@ -111,6 +111,7 @@ def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(cli: terminal
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
     done = cli.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
     assert (done.exit, "still locked" in done.stderr) == (6, True)
+    assert "the lock's lease, 3" in done.stderr
     assert cli.system.requests[-1][0] == Verb.KV_REVOKE
 
 
@@ -298,6 +299,7 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
     ("data", "expected_text"),
     [
         (b'{"key": "a"}\nnothing\n', "line 2"),
+        (b"n: 1\n", "line 1 of the file is invalid: it is not a JSON object"),
         (b'{"key": "a"}\n{"key": "a"}\n', "line 2 of the file repeats the key"),
         (b'{"key": "a"}\n{"key": "/kv/a"}\n', "line 2 of the file repeats the key"),
         (
