@@ -5,6 +5,7 @@ modules is read only when an import finds no file. The former and the current na
 module object, so classes and state are shared, unless `names.txt` has a section for the former name.
 """
 
+import builtins
 import functools
 import importlib
 import importlib.machinery
@@ -17,6 +18,7 @@ from typing import Any
 
 _ROOTS = ("coordinator.", "nodeagent.", "bench.")
 _CO_COROUTINE = 0x80  # as in `inspect`, which is slow to import
+_unbound_modules: list[types.ModuleType] = []
 
 
 def _read(file_name: str) -> str:
@@ -178,11 +180,9 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
             is_listed = f"\n{name}=" in NAME_SECTIONS.get(module.__name__, "")
             if not is_listed or "." in name:
                 raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
-            current = former_names(module.__name__)[name]
-            place = current if ":" in current else f"{module.__name__}:{current}"
+            place = _successors(module.__name__)[name]
             warnings.warn(f"{module.__name__}:{name} is {place}", DeprecationWarning, stacklevel=2)
-            value, keywords = _import_attribute(place), former_keywords(module.__name__).get(name)
-            return _accept_keywords(value, keywords) if keywords else value
+            return _import_successor(place, former_keywords(module.__name__).get(name))
 
         vars(module)["__getattr__"] = resolve_former_name
         super().exec_module(module)
@@ -194,6 +194,42 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
         for path in keywords.keys() - names.keys():
             class_name, _, name = path.rpartition(".")
             _accept_keywords_in_place(vars(module)[class_name] if class_name else module, name, keywords[path])
+        if vars(module)["__getattr__"] is resolve_former_name:
+            _unbound_modules.append(module)
+
+
+def bind_former_names() -> None:
+    """Turn the former names of the loaded modules into ordinary attributes, which work without a warning.
+
+    CPython does not optimize any attribute lookup in a module that has `__getattr__`. A module keeps that function if a
+    former name would hide a built-in name from its code, or if a successor is not loaded.
+    """
+    while _unbound_modules:
+        module = _unbound_modules.pop()
+        places, keywords = _successors(module.__name__), former_keywords(module.__name__)
+        if places.keys().isdisjoint(vars(builtins)) and all(map(_is_loaded, places.values())):
+            for name, place in places.items():
+                vars(module).setdefault(name, _import_successor(place, keywords.get(name)))
+            vars(module).pop("__getattr__", None)
+
+
+def _successors(module: str) -> dict[str, str]:
+    """Return the successor of each former top-level name of a module, in the form `module:name`."""
+    return {
+        name: current if ":" in current else f"{module}:{current}"
+        for name, current in former_names(module).items()
+        if "." not in name
+    }
+
+
+def _is_loaded(place: str) -> bool:
+    module, _, name = place.partition(":")
+    return module in sys.modules and name in vars(sys.modules[module])
+
+
+def _import_successor(place: str, keywords: dict[str, str] | None) -> object:
+    value = _import_attribute(place)
+    return _accept_keywords(value, keywords) if keywords else value
 
 
 class _AttributeFinder:

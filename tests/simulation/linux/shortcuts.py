@@ -4,6 +4,7 @@ import functools
 import importlib.metadata
 import pathlib
 
+from coordinator._former import loader
 from coordinator.api import openapi
 from coordinator.api.http import pages
 from coordinator.host import unix_socket
@@ -29,6 +30,7 @@ def install():
     derive, cheap = passwords._kdf, passwords.Cost(8, 1)
     passwords._kdf = lambda _cost, salt: derive(cheap, salt)
     passphrases.COST = 2**4
+    loader.bind_former_names = lambda: None  # all simulated processes share the modules
     _remember_results()
 
 

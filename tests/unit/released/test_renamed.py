@@ -125,6 +125,46 @@ def test_both_import_forms_work_in_a_fresh_process():
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
+BIND_ALL = """
+import builtins, importlib, warnings
+from coordinator import limits
+from coordinator._former import loader
+
+def resolve_all():
+    found = {(module, name): getattr(module, name) for module, name in names}
+    return {key: (getattr(value, "__wrapped__", value), getattr(value, "former_keywords", None))
+            for key, value in found.items()}
+
+warnings.simplefilter("ignore")
+modules = [importlib.import_module(name) for name in loader.NAME_SECTIONS]
+names = [(module, name) for module in modules for name in loader.former_names(module.__name__) if "." not in name]
+expected, hidden = resolve_all(), [vars(module).keys() & vars(builtins) for module in modules]
+loader.bind_former_names()
+assert "__getattr__" not in vars(limits)
+assert resolve_all() == expected
+assert [vars(module).keys() & vars(builtins) for module in modules] == hidden
+"""
+BIND_COORDINATOR = """
+import sys
+import coordinator.runtime.roles.mic
+from coordinator._former import loader
+from coordinator.store import commands, mvcc, port
+
+loaded = set(sys.modules)
+loader.bind_former_names()
+assert set(sys.modules) == loaded
+assert not any("__getattr__" in vars(module) for module in (commands, mvcc, port))
+"""
+
+
+def test_binding_keeps_every_former_name_and_hides_no_builtin():
+    subprocess.run([sys.executable, "-c", BIND_ALL], check=True, timeout=120)
+
+
+def test_binding_removes_the_hooks_of_the_store_without_an_import_or_a_warning():
+    subprocess.run([sys.executable, "-W", "error", "-c", BIND_COORDINATOR], check=True, timeout=120)
+
+
 def test_a_name_that_never_was_is_not_found():
     with pytest.raises(ModuleNotFoundError, match="never_was"):
         importlib.import_module("coordinator.tiers.never_was")
