@@ -13,7 +13,7 @@ import itertools
 import operator
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar, final
 
 import msgspec
 
@@ -23,7 +23,10 @@ FAN_OUT: Final = 32  # copying two lists of 32 pointers costs about as much as o
 DEFERRED_KEYS: Final = 16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
 
 
+@final
 class _Leaf(msgspec.Struct, Generic[V], frozen=True):
+    """A leaf of the B+ tree. Frequent operations test for it with `type`, because `isinstance` is slow for a struct."""
+
     keys: list[bytes]
     values: list[V]
 
@@ -84,7 +87,7 @@ class Tree(Generic[V]):
 
     def get(self, key: bytes) -> V | None:
         node = self._root
-        while not isinstance(node, _Leaf):
+        while type(node) is not _Leaf:
             node = node.children[bisect_right(node.bounds, key)]
         position = bisect_right(node.keys, key) - 1
         return node.values[position] if position >= 0 and node.keys[position] == key else None
@@ -191,7 +194,7 @@ def _first(node: _Node[V]) -> bytes:
 
 
 def _replace(node: _Node[V], key: bytes, value: V) -> _Node[V]:
-    if isinstance(node, _Leaf):
+    if type(node) is _Leaf:
         values = node.values.copy()
         values[bisect_left(node.keys, key)] = value
         return _Leaf(node.keys, values)
@@ -202,7 +205,7 @@ def _replace(node: _Node[V], key: bytes, value: V) -> _Node[V]:
 
 def _insert(node: _Node[V], key: bytes, value: V) -> _Node[V] | list[_Node[V]]:
     """Return a copy of the subtree `node` with a new key, or the two halves of that copy if it had to be split."""
-    if isinstance(node, _Leaf):
+    if type(node) is _Leaf:
         keys, values = node.keys.copy(), node.values.copy()
         position = bisect_left(keys, key)
         keys.insert(position, key)

@@ -176,7 +176,7 @@ class WatchHub:
         is_large = len(events) > FEW_EVENTS
         for watchers, changes in self._match_many(events) if is_large else self._match_each(events):
             is_most = is_large and 2 * len(changes) > len(events)  # then the total is a close upper bound
-            size_bytes = total_bytes if is_most else history.size(changes)
+            size_bytes = total_bytes if is_most or len(changes) == len(events) else history.size(changes)
             for watcher in watchers:
                 watcher.offer(changes, size_bytes)
             woken += watchers

@@ -297,12 +297,13 @@ class Connection:
                 self._input = data
                 return
             self._has_preface, position = True, len(PREFACE)
-        while (start := position + _HEAD.size) <= len(data):
+        head_bytes, end = _HEAD.size, len(data)
+        while (start := position + head_bytes) <= end:
             head, flags, number = _HEAD.unpack_from(data, position)
             size, kind = head >> 8, head & 0xFF
             if size > FRAME_BYTES:
                 raise ViolationError(Code.FRAME_SIZE_ERROR)
-            if start + size > len(data):
+            if start + size > end:
                 break
             position = start + size
             if not self.is_established:

@@ -201,7 +201,7 @@ class Keyspace:
             conditions += (commands.Compare(key, _CREATE, _EQUAL, 0),)
             operations += commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
 
-        def finish(result: port.TxnResult | None) -> None:
+        def finish(result: "port.TxnResult | None") -> None:  # quoted, so that no request builds the union
             revision = result.revision if result is not None and result.succeeded else 0
             self.started_puts -= 1
             if revision:

@@ -14,6 +14,7 @@ Invariants:
 
 import enum
 import operator
+from collections import deque
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -97,7 +98,8 @@ class LeaderState:
         self._persisted_index = 0
         self._round = 0
         self._confirmed_round = 0
-        self._barriers: list[_Barrier] = []
+        self._barriers: deque[_Barrier] = deque()
+        """In the order of their rounds."""
         self._open_round = 0
         """The last round that was started with a heartbeat to every follower."""
         self._fastest: list[str] = []
@@ -360,10 +362,10 @@ class LeaderState:
             self._confirmed_round = max(self._confirmed_round, acknowledged_rounds[self._majority_size - 2])
         else:
             self._confirmed_round = self._round = self._round + 1
-        ready = [b for b in self._barriers if b.round <= self._confirmed_round]
-        self._barriers = [b for b in self._barriers if b.round > self._confirmed_round]
-        outputs: list[messages.Output] = [messages.ReadReady(b.ticket, commit) for b in ready]
-        if ready and self._confirmed_round == self._open_round:
+        outputs: list[messages.Output] = []
+        while self._barriers and self._barriers[0].round <= self._confirmed_round:
+            outputs.append(messages.ReadReady(self._barriers.popleft().ticket, commit))
+        if outputs and self._confirmed_round == self._open_round:
             self._fastest = [member for member, progress in self.others.items() if progress.round >= self._open_round]
         if self._barriers and self._round == self._confirmed_round:
             outputs += self._start_round(commit)

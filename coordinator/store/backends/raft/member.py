@@ -396,13 +396,13 @@ class Member:
         batch = _Batch([])
         persists: list[messages.Persist] = []
         for output in outputs:
-            if isinstance(output, messages.Persist):
+            if type(output) is messages.Persist:
                 persists.append(output)
                 if output.entries:
                     batch.last = output.entries[-1].position
                     self._logged_bytes += sum(map(len, map(_DATA, output.entries)))
                     self._logged_bytes += len(output.entries) * proposal_queue.ENTRY_BYTES
-            elif isinstance(output, messages.Send) and output.early:
+            elif type(output) is messages.Send and output.early:
                 self.sender.send(output)
             else:
                 batch.after_sync.append(output)

@@ -95,15 +95,16 @@ class Events(Protocol):
 
 _ENCODER = msgspec.msgpack.Encoder()
 _HELLO = msgspec.msgpack.Decoder(Hello)
-_SMALL: Final = (
-    messages.VoteRequest
-    | messages.VoteResponse
-    | messages.AppendResponse
-    | messages.InstallResponse
-    | messages.TimeoutNow
-    | messages.ForwardResponse
-    | messages.ReadIndexResponse
-)
+_SMALL: Final = {
+    messages.VoteRequest,
+    messages.VoteResponse,
+    messages.AppendResponse,
+    messages.InstallResponse,
+    messages.TimeoutNow,
+    messages.ForwardResponse,
+    messages.ReadIndexResponse,
+}
+_RETRIED: Final = {messages.AppendEntries, messages.InstallSnapshot}
 
 
 class Transport:
@@ -146,15 +147,9 @@ class Transport:
         """Queue a frame for the member `to`. The frame is dropped if that member is not connected."""
         outgoing = self._outgoing.get(to)
         if outgoing is not None and outgoing.is_connected:
-            bulk = not isinstance(frame, _SMALL) and not (
-                isinstance(frame, messages.AppendEntries) and not frame.entries
-            )
+            bulk = bool(frame.entries) if type(frame) is messages.AppendEntries else type(frame) not in _SMALL
             data = self._encode(frame) if bulk else _ENCODER.encode(frame)
-            outgoing.enqueue(
-                data,
-                bulk=bulk,
-                is_retried=isinstance(frame, messages.AppendEntries | messages.InstallSnapshot),
-            )
+            outgoing.enqueue(data, bulk=bulk, is_retried=type(frame) in _RETRIED)
 
     def _encode(self, frame: messages.Frame) -> bytes:
         """Encode a frame, reusing the last encoding if possible, because a leader sends the same frame to all
