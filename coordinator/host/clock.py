@@ -6,8 +6,6 @@ import os
 import random
 import time
 
-_RANDOM = random.SystemRandom()  # it has no state, so threads and forked processes can share it
-
 
 class SystemClock:
     """Implements `effects.Clock` with this machine's clocks."""
@@ -22,7 +20,7 @@ class SystemRandom:
     """Implements `effects.Random` with the operating system's random source, which is suitable for secrets."""
 
     def uniform(self, low: float, high: float) -> float:
-        return _RANDOM.uniform(low, high)
+        return random.SystemRandom().uniform(low, high)
 
     def token(self, size_bytes: int) -> str:
         return os.urandom(size_bytes).hex()
