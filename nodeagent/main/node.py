@@ -206,7 +206,7 @@ class Node:
             ready_marks.Progress(ack.version, *self._host.start_order_dependencies(), self._host.draining_roles),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
-        if self._runs_coordinator:  # its modules are loaded by now, and no user's role shares its process
+        if self._runs_coordinator:  # other workers keep the warnings, which the authors of roles need
             loader.bind_former_names()
 
     def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
