@@ -49,7 +49,14 @@ table ip published_keys {{
   }}
 }}
 """
-WEB_CUT = CUT.replace(f"ip saddr {NORTH}0/24 ip daddr {HEAD_OFFICE}", "tcp dport 8443")
+WEB_CUT = """
+table ip published_keys {
+  chain line {
+    type filter hook input priority 0
+    tcp dport 8443 drop
+  }
+}
+"""
 READER = """
 import json, os, socket, time
 with open(os.environ["TIERCAST_STATE"] + "/responses", "w") as responses:
@@ -367,7 +374,7 @@ def test_a_watch_notices_that_the_machine_of_its_web_role_is_silent(system, monk
 
 
 def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
-    client, order = aio.Client(system.client), []
+    client, order, watched = aio.Client(system.client), [], []
 
     async def work():
         async with client.lock("turns") as lock:
@@ -378,13 +385,13 @@ def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
     async def main():
         await asyncio.gather(work(), work(), work())
         async with contextlib.aclosing(aio.Local(system.world.directory("north-b")).watch("flags/turn")) as watch:
-            async for changes in watch:
-                if [event.item.text for event in changes.events] == [str(order[-1])]:
-                    return
+            while order[-1] not in watched:  # a branch may skip a value, or deliver several in one batch
+                watched.extend(int(event.item.text) for event in (await anext(watch)).events)
 
     asyncio.run(asyncio.wait_for(main(), 30))
     assert order == sorted(order)
     assert len(set(order)) == 3
+    assert watched == sorted(set(order) & set(watched))
 
 
 def test_a_snapshot_with_published_keys_needs_a_recovery_instead_of_a_restore(system):
