@@ -40,14 +40,14 @@ def alone() -> model.Document:
 
 
 class Stand:
-    """The node of app1."""
+    """The worker process that hosts a role."""
 
-    def __init__(self, made: cluster.Cluster, root: pathlib.Path) -> None:
+    def __init__(self, made: cluster.Cluster, root: pathlib.Path, hosted: str = "app1") -> None:
         self.root, self.revision = root, 0
         given = next(
             one
             for one in topology.nodes(expansion.expand(document()), SERVER)
-            if names.RoleName("app1") in {role.name for role in one.roles}
+            if names.RoleName(hosted) in {role.name for role in one.roles}
         )
         self.node = node.Node(
             spec.Spec(
