@@ -29,10 +29,10 @@ MAX_PENDING_REQUESTS: Final = (
 )
 # The first request number is random, and small enough that increments never exceed 64 bits.
 TICKET_BYTES: Final = 6
-TRANSFER_COMMANDS: Final = 200
+TRANSFER_COMMANDS: Final = 200  # the reads of the member that sends the commands count too
 TRANSFER_AFTER_S: Final = 2.0
 """How long one member must be the only source of commands before Raft leadership is handed to it. Such a member
-runs next to the active coordinator, so making that member the Raft leader saves a round trip per command.
+runs next to the active coordinator, so making that member the Raft leader saves a round trip per command or read.
 """
 _NO_SPACE: Final = "no_space"
 _NO_SPACE_HINT: Final = "free some disk space; the store will resume automatically"
@@ -239,6 +239,7 @@ class Forwarder:
                 self._member.transfer_leadership(sender)
 
     async def _read_index_for(self, sender: str, request: messages.ReadIndexRequest) -> None:
+        self._origin.record_read(sender)
         index: int | None = None
         try:
             if await self._member.barrier():
@@ -272,6 +273,11 @@ class _OriginTracker:
             self._member, self._count, self._since = member, 0, now
         self._count += 1
         return bool(member) and self._count >= TRANSFER_COMMANDS and now - self._since >= TRANSFER_AFTER_S
+
+    def record_read(self, member: str) -> None:
+        """Count a read if `member` has sent the recent commands. The reads of a standby never attract leadership."""
+        if member == self._member:
+            self._count += 1
 
 
 def _resolve(waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, response: T) -> None:

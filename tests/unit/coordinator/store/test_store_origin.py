@@ -21,7 +21,7 @@ class Leading:
         self.core = self.sender = self
         self.leader_state = object()
         self.handed: list[str] = []
-        self._index = 0
+        self._index = self.applied_index = 0
 
     async def propose(self, data: bytes) -> pending.Proposal:
         self._index += 1
@@ -29,6 +29,9 @@ class Leading:
         proposal = pending.Proposal(data, loop.create_future(), loop.create_future())
         proposal.accepted.set_result(log.Position(self._index, 1))
         return proposal
+
+    async def barrier(self) -> bool:
+        return True
 
     async def wait_applied(self, _index: int) -> None: ...
 
@@ -40,9 +43,9 @@ class Leading:
         self.handed.append(other)
 
 
-async def served(route: forwarding.Forwarder, sender: str, count: int) -> None:
+async def served(route: forwarding.Forwarder, sender: str, count: int, *, reads: bool = False) -> None:
     for ticket in range(count):
-        route.on_frame(sender, messages.Forward(ticket, PUT))
+        route.on_frame(sender, messages.ReadIndexRequest(ticket) if reads else messages.Forward(ticket, PUT))
     async with asyncio.timeout(50):
         await asyncio.gather(*route._tasks)
 
@@ -65,6 +68,18 @@ async def test_leadership_moves_to_a_member_only_if_it_sent_all_recent_commands(
     assert one.handed == []
     await served(route, "a", 1)
     assert one.handed == ["a"]
+
+
+async def test_reads_count_only_for_the_member_that_sends_the_commands(leading):
+    one, route = leading
+    await served(route, "active", 1)
+    await served(route, "standby", ENOUGH, reads=True)
+    await served(route, "active", 1)
+    assert one.handed == []
+    await served(route, "active", ENOUGH, reads=True)
+    await served(route, "standby", 1, reads=True)
+    await served(route, "active", 1)
+    assert one.handed == ["active"]
 
 
 async def test_command_count_is_reset_by_a_leader_change(
