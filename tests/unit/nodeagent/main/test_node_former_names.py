@@ -1,7 +1,5 @@
 """Only the coordinator's worker process binds former names, because bound names no longer warn."""
 
-from unittest import mock
-
 import pytest
 
 from coordinator import names
@@ -15,9 +13,10 @@ from tests.unit.nodeagent.main.test_node_follows_active import Stand, alone
 @pytest.mark.anyio
 @pytest.mark.parametrize(("role", "calls"), [("mic1", 1), ("app1", 0)])
 async def test_only_the_worker_of_the_coordinator_binds_former_names(tmp_path, monkeypatch, role, calls):
-    monkeypatch.setattr(loader, "bind_former_names", bind := mock.Mock())
+    bound = []
+    monkeypatch.setattr(loader, "bind_former_names", lambda: bound.append(role))
     worker = Stand(cluster.Cluster(), tmp_path, role)
     worker.accept(alone())
-    bind.assert_not_called()  # the role's modules are not loaded yet
+    assert not bound  # the role's modules are not loaded yet
     worker.node._on_ack(acks.NodeAck(names.Version(1, 1), names.Digest(b""), messages.Level.READY))
-    assert bind.call_count == calls
+    assert len(bound) == calls
