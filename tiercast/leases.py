@@ -58,6 +58,7 @@ class Lease:
         return lease
 
     async def _grant(self, api: transport.Transport, ttl_s: float) -> None:
+        transactions.check_ttl(ttl_s)
         self._api = api.on(runtimes.BLOCKING)
         self._process = ownership.current_process()
         self.ttl_s = ttl_s

@@ -1,5 +1,6 @@
 """The conditions and operations of a transaction, and their encoding for the API."""
 
+import math
 from collections.abc import Sequence
 from typing import Literal, get_args
 
@@ -60,6 +61,14 @@ def check_value_size(value: object) -> None:
         raise errors.TooLargeError(f"the value is too large: {size_bytes} bytes (limit {limits.STORE_VALUE_BYTES})")
 
 
+def check_ttl(ttl: object) -> None:
+    """Raise `UsageError` unless the TTL is a number that JSON can represent. The coordinator checks its range."""
+    if not isinstance(ttl, int | float):
+        raise errors.UsageError(f"`ttl` must be a number of seconds, not {type(ttl).__name__}")
+    if not -math.inf < ttl < math.inf:
+        raise errors.UsageError(f"`ttl` must be a finite number of seconds, not {ttl}")
+
+
 def _encode(data: object, description: str) -> str:
     if isinstance(data, bytes | bytearray | memoryview):
         return key_requests.to_base64(bytes(data))
@@ -107,8 +116,7 @@ def _ttl_s(put: Put) -> float | msgspec.UnsetType:
         return msgspec.UNSET
     if put.lease:
         raise errors.UsageError("`lease` and `ttl` cannot be used together", hint="pass only one of the two")
-    if not isinstance(put.ttl, int | float):
-        raise errors.UsageError(f"`ttl` must be a number of seconds, not {type(put.ttl).__name__}")
+    check_ttl(put.ttl)
     return put.ttl
 
 

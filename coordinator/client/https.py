@@ -78,7 +78,7 @@ class HttpsClient:
             return await self._send_to_any(runtimes.Limited(runtime, ask.limit_s), ask)
         except runtimes.Interrupted:
             if ask.method != "GET":
-                raise _unknown_outcome(self.place, TimeoutError()) from None
+                raise _unknown_outcome(ask, self.place, TimeoutError()) from None
             raise errors.UnreachableError(f"no answer from {self.place}: timed out") from None
 
     async def _send_to_any(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
@@ -95,7 +95,7 @@ class HttpsClient:
             except OSError as error:
                 self._deprioritise(connection)
                 if ask.method != "GET":
-                    raise _unknown_outcome(connection.url, error) from error
+                    raise _unknown_outcome(ask, connection.url, error) from error
                 attempts.record_failure(connection, error)
             else:
                 self._record_response(connection, has_coordinator=not answer.as_of)
@@ -425,9 +425,14 @@ def find_verified_server(servers: Sequence[str], ca: str) -> str:
 parse_address = known_addresses.parse
 
 
-def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:
+def _unknown_outcome(ask: api_client.Ask, where: str, error: Exception) -> errors.UnknownOutcomeError:
+    check = "check `tiercast history`"
+    if ask.path.startswith(f"{api_client.ADMIN}/kv/leases"):
+        check = "check `tiercast kv lease list`"
+    elif ask.path.startswith(f"{api_client.ADMIN}/kv/"):
+        check = "read the keys"
     return errors.UnknownOutcomeError(
         f"{where} received the request but did not respond ({connections.failure_reason(error)}); the change may or "
         "may not have been made",
-        hint="check `tiercast history` before you repeat the command",
+        hint=f"{check} before you repeat the command",
     )

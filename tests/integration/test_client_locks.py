@@ -336,3 +336,17 @@ def test_typed_settings_keep_the_last_valid_values(system):
         finally:
             client.close()
     assert names["limits"].basket == 50
+
+
+@pytest.mark.parametrize("ttl", [float("inf"), float("nan"), "30"])
+def test_every_call_rejects_a_ttl_that_is_not_a_finite_number(system, ttl):
+    client = system.client()
+    for call in (
+        lambda: client.put("endless", "", ttl=ttl),
+        lambda: client.lease(ttl),
+        lambda: client.take("endless/", print, ttl=ttl),
+        client.lock("endless", ttl=ttl).acquire,
+        client.register("endless", "", ttl).__enter__,
+    ):
+        with pytest.raises(tiercast.UsageError, match="number of seconds"):
+            call()

@@ -213,7 +213,13 @@ def lock(key: str, ttl: float, timeout: float | None, limit: int = 1) -> int:
     deadline_s = None if timeout is None else console.clock.monotonic() + timeout
     cut_off = console.clock.monotonic() + time_limits.limit_s(timeout)
     while True:
-        lease = _LockLease(console, key, ttl, cut_off, limit)
+        try:
+            lease = _LockLease(console, key, ttl, cut_off, limit)
+        except errors.UnknownOutcomeError as error:
+            raise errors.UnknownOutcomeError(
+                f"no coordinator has responded to the request for the lock {wording.escape_line_breaks(key)}",
+                hint="the command was not run, so you can try again",
+            ) from error
         try:
             with kv_programs.exit_on_signals():
                 _wait_for_lock(console, key, lease, deadline_s)

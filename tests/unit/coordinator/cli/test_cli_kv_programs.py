@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from coordinator import limits
+from coordinator import errors, limits
 from coordinator.apitypes import base, kv
 from coordinator.host import procfs
 from tests.support import terminal
@@ -178,6 +178,14 @@ def test_the_timeout_of_a_lock_also_ends_the_wait_during_an_outage(cli):
     assert (done.exit, "could not release" in done.stderr) == (6, True)
     assert cli.clock.now < 4
     assert all(ask.limit_s < 4 for ask in cli.system.asks)
+
+
+@pytest.mark.parametrize("verb", [Verb.KV_GRANT, Verb.KV_TXN])
+def test_a_lock_whose_request_gets_no_response_says_that_the_command_was_not_run(cli, tmp_path, verb):
+    cli.system.answers[verb] = errors.UnknownOutcomeError("the change may or may not have been made")
+    done = cli.run("kv", "lock", "job", "--timeout", "3s", "--", "touch", str(tmp_path / "ran"))
+    assert (done.exit, (tmp_path / "ran").exists()) == (6, False)
+    assert "the command was not run" in done.stderr
 
 
 def test_a_command_with_a_limit_runs_once_any_holder_has_left(cli):
