@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import os
 
 import anyio
@@ -87,7 +88,9 @@ async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_whe
                 for _ in range(100):
                     seen.append(await store_problems(served.ctx))
                     await world.store.commit(put(b"/same", os.urandom(200_000)))
-            assert (seen[0], seen[-1]) == ([], ["store/database"])
+            # A write of the coordinator itself can be the one that raises the alarm.
+            before_alarm = list(itertools.takewhile(lambda problems: "store/alarms" not in problems, seen))
+            assert (before_alarm[0], before_alarm[-1]) == ([], ["store/database"])
             assert cluster.ask("e0", "/v3/kv/range", key=b"/other", revision=first)["kvs"]
             code, begun = await world.ask(served, base.Verb.BACKUP_BEGIN, backups.Begin())
             assert (code, begun["snapshot_bytes"] > 200_000) == ("", True), begun
