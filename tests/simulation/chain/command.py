@@ -14,6 +14,7 @@ import msgspec
 
 import coordinator
 import nodeagent
+from coordinator._former import loader
 from coordinator.host import role_types
 from tests.simulation.chain import mutation, ordinary_days, planted, play, records, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
@@ -147,6 +148,7 @@ def prepare():
             if not any(part in module.name for part in NOT_PRELOADED):
                 importlib.import_module(module.name)
     role_types.load()
+    loader.bind_former_names()
     gc.collect()
     gc.freeze()
 

@@ -4,7 +4,6 @@ import functools
 import importlib.metadata
 import pathlib
 
-from coordinator._former import loader
 from coordinator.api import openapi
 from coordinator.api.http import pages
 from coordinator.host import unix_socket
@@ -30,7 +29,6 @@ def install():
     derive, cheap = passwords._kdf, passwords.Cost(8, 1)
     passwords._kdf = lambda _cost, salt: derive(cheap, salt)
     passphrases.COST = 2**4
-    loader.bind_former_names = lambda: None  # all simulated processes share the modules
     _remember_results()
 
 
@@ -39,6 +37,7 @@ def _remember_results():
     importlib.metadata.entry_points = functools.cache(importlib.metadata.entry_points)
     openapi.document, pages._read = functools.cache(openapi.document), functools.cache(pages._read)
     openapi.document()
+    pages.WebUiFiles()
     for name in ("with_name", "with_suffix", "__truediv__"):
         setattr(pathlib.Path, name, functools.cache(getattr(pathlib.Path, name)))
     check, valid = signing._check, set()
