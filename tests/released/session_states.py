@@ -130,6 +130,7 @@ class Script:
     def paused(self) -> None:
         if self.is_first:
             return
+        self.system.wait_for_machine_facts()
         self.document("new", "new")
         self.document("other", "other")
         self.player.commands(f"apply new.json -y {STAGED} | {STATUS_COMMANDS} | status -o json | servers -o json")

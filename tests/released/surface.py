@@ -83,6 +83,7 @@ def running(checked: fixture.Check) -> dict[str, Any]:
 
 def answers(cluster: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
     """Exit code and keys of every command."""
+    cluster.wait_for_machine_facts(any)
     (cluster.root / "first.yaml").write_text(cluster.do("show", "3", "--document").out, encoding="utf-8")
     text = cluster.do("show", "active", "--document").out
     (cluster.root / "changed.yaml").write_text(text.replace(*manifest["replace"]), encoding="utf-8")

@@ -25,6 +25,7 @@ from tests.support import conditions
 COMMAND_S = 180.0
 POLL_S = 0.25
 SETTLED_S = 180.0
+WITHOUT_MACHINE_FACTS = ("0.1.", "0.2.", "0.3.")
 PRELOADED = (
     "coordinator.cli.start",
     "coordinator.cli.deferred",
@@ -276,6 +277,14 @@ class System:
             return response
 
         return until(poll, "the system has converged", within_s)
+
+    def wait_for_machine_facts(self, quantifier: Callable[[Iterable[bool]], bool] = all) -> None:
+        """Wait until `servers` shows the field `machine` for all servers, or for any of them.
+
+        The coordinator collects these facts in the background, so a system that has just converged may lack them.
+        """
+        if not self.ask("version")["tiercast"].startswith(WITHOUT_MACHINE_FACTS):
+            until(lambda: quantifier("machine" in one for one in self.ask("servers")), "the machines' facts are known")
 
     def end(self) -> None:
         """Leave no process."""
