@@ -15,6 +15,7 @@ QUICK := --files quick -m "not system"
 # One worker for each core, up to a limit, because every worker imports all selected tests.
 WORKERS := $(shell cores=$$(nproc); echo $$((cores < 6 ? cores : 6)))
 STORIES := tests/simulation/test_chain_stories.py
+PACKAGES := $$(sed 's/\#.*//' packages.txt)
 INSTALLED := .venv/.installed
 COMPILED := .venv/.compiled
 COMPILED_QUICK := .venv/.compiled-quick
@@ -63,7 +64,10 @@ test-slow: $(INSTALLED)
 
 # The stories of the simulation only compute, so they get the time in which the other tests and their set-up leave a core
 # idle. Linux divides the time among sessions first, so the stories need a session with a low priority of its own.
+# They run on the release's Python, whose build needs only one of the Debian packages.
 test-system: $(COMPILED)
+	@$(MAKE) --no-print-directory packages PACKAGES=binutils
+	@echo "preparing the Python for the stories"; $(BIN)/python -m tests.simulation.chain.interpreter
 	@report=$$(mktemp); \
 	setsid sh -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec nice -n 19 "$$@"' - \
 	  $(PYTEST) --numprocesses $(WORKERS) $(STORIES) >"$$report" 2>&1 & stories=$$!; \
@@ -118,7 +122,7 @@ packages:
 	if ! command -v dpkg-query apt-get >/dev/null; then \
 	  echo "this system is not Debian: install the packages listed in packages.txt yourself"; exit 0; fi; \
 	missing=(); \
-	for package in $$(sed 's/#.*//' packages.txt); do \
+	for package in $(PACKAGES); do \
 	  dpkg-query --show --showformat '$${Status}' "$$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$$package"); \
 	done; \
 	if [ $${#missing[@]} != 0 ]; then \

@@ -12,9 +12,9 @@ STORIES = ROOT / "tests/simulation/chain/stories"
 KNOWN = ROOT / "tests/simulation/chain/known"
 
 
-def simulate(*arguments):
+def simulate(*arguments, python=(sys.executable,)):
     """Run the simulation in an interpreter of its own, because it replaces the clock and the sockets."""
-    command = [sys.executable, "-m", "tests.simulation.chain", "--json", *map(str, arguments)]
+    command = [*python, "-m", "tests.simulation.chain", "--json", *map(str, arguments)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.stdout, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
