@@ -39,6 +39,30 @@ async def test_member_that_sends_all_commands_eventually_becomes_the_leader(
         await group.close()
 
 
+async def test_reads_attract_the_leadership_and_stay_current_during_the_transfer(tmp_path, monkeypatch):
+    monkeypatch.setattr(forwarding, "TRANSFER_AFTER_S", 0.0)
+    group = store_group.Group(tmp_path)
+    await group.make()
+    try:
+        await group.open()
+        leader = await group.leader()
+        busy = next(name for name in group.members if name != leader)
+        written = 0
+
+        async def leads():
+            nonlocal written
+            written += 1
+            assert written < forwarding.TRANSFER_COMMANDS / 4, "the reads have not moved the leadership"
+            await group.put(busy, f"/{written}")
+            for name in (*group.members, *[busy] * 50):
+                assert await group.stores[name].get(b"/%d" % written) is not None
+            return group.stores[busy]._member.core.leader_state is not None
+
+        await conditions.eventually(leads)
+    finally:
+        await group.close()
+
+
 async def test_a_leader_with_a_full_disk_transfers_the_leadership_or_reports_that_all_are_full(
     tmp_path: pathlib.Path,
 ) -> None:
