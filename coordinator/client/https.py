@@ -426,10 +426,12 @@ parse_address = known_addresses.parse
 
 
 def _unknown_outcome(ask: api_client.Ask, where: str, error: Exception) -> errors.UnknownOutcomeError:
-    check = "check `tiercast history`"
-    if ask.path.startswith(f"{api_client.ADMIN}/kv/leases"):
+    route, check = ask.path.removeprefix(api_client.ADMIN), "check whether the change was made"
+    if route.startswith(("/cfg/apply", "/cfg/rollback")):
+        check = "check `tiercast history`"
+    elif route.startswith("/kv/leases"):
         check = "check `tiercast kv lease list`"
-    elif ask.path.startswith(f"{api_client.ADMIN}/kv/"):
+    elif route.startswith("/kv/"):
         check = "read the keys"
     return errors.UnknownOutcomeError(
         f"{where} received the request but did not respond ({connections.failure_reason(error)}); the change may or "

@@ -374,7 +374,12 @@ async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_una
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(listener.serve, hangs_up)
-        for path, hint in {"cfg": "tiercast history", "kv/txn": "read the keys", "kv/leases": "kv lease list"}.items():
+        for path, hint in {
+            "cfg/apply": "tiercast history",
+            "kv/txn": "read the keys",
+            "kv/leases": "kv lease list",
+            "secrets": "whether the change was made",
+        }.items():
             change = api_client.post(f"{api_client.ADMIN}/{path}", b"{}", "key")
             with pytest.raises(errors.UnknownOutcomeError, match="may or may not have been made") as caught:
                 await anyio.to_thread.run_sync(client.call, change)
