@@ -1,5 +1,6 @@
 """The parameter `sandbox` with real processes. The server's directory lies in /tmp, which is the harder case."""
 
+import collections
 import json
 import os
 import pathlib
@@ -286,6 +287,11 @@ def test_a_command_does_not_run_if_its_sandbox_fails_after_the_check(root):
     assert not (root / "ran").exists()
 
 
+def count_mounts(table):
+    """Count the rows of a mount table by mount point and options."""
+    return collections.Counter(tuple(row.split()[4:6]) for row in table.strip().splitlines())
+
+
 def test_submounts_are_read_only_and_no_mount_reaches_the_machine(root, outside):
     disk, own = root / "state/role1/disk", root / "state/role1/own"
     for path in (disk, own):
@@ -293,8 +299,10 @@ def test_submounts_are_read_only_and_no_mount_reaches_the_machine(root, outside)
     mounts = f'mount -t tmpfs none {outside} && mount -t tmpfs none {disk} && mount --make-rshared / && exec "$@"'
     wrapper = ["unshare", "--mount", "sh", "-c", mounts, "sh"]
     script = f"if touch {outside}/file; then exit 1; fi; mountpoint disk; touch disk/row; mount -t tmpfs none own"
-    result, during = run_server(wrapper, root, service(script, user="root"))
-    before = subprocess.check_output([*wrapper, "cat", "/proc/self/mountinfo"], text=True)
+    save_mounts = f"import shutil; shutil.copyfile('/proc/self/mountinfo', '{root}/mounts')"
+    result, table = run_server(wrapper, root, service(script, user="root"), save_mounts)
     assert result == "healthy"
-    points = [sorted(row.split()[4:6] for row in table.strip().splitlines()) for table in (before, during)]
-    assert points[0] == points[1]
+    before, during = (count_mounts(one) for one in ((root / "mounts").read_text(), table))
+    assert not during - before
+    # A concurrent test that deletes its mount point removes that mount from every namespace.
+    assert not [point for point, _options in before - during if pathlib.Path(point).exists()]
