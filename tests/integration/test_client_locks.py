@@ -156,7 +156,8 @@ def test_the_timeout_of_a_lock_applies_at_a_frozen_coordinator(system, outage, p
 
 
 @pytest.mark.usefixtures("short_limits")
-def test_calls_with_short_timeouts_leave_a_frozen_direct_connection(system, outage):
+def test_calls_with_short_timeouts_leave_a_frozen_direct_connection(system, outage, monkeypatch):
+    monkeypatch.setattr(time_limits, "FIRST_ATTEMPT_S", 2.0)  # the limit must not pass before the request is sent
     client = system.client()
     outage.begin("frozen")
     with pytest.raises(tiercast.TimedOutError):

@@ -158,7 +158,7 @@ def test_every_command_of_kv_works_through_ws_and_mic(pair: Pair) -> None:
         assert pair.good("kv", "txn", str(file)).startswith(expected)
     pair.good("kv", "lease", "revoke", lease)
     assert pair.world.run("kv", "get", "app/alive").code == 1
-    assert "1 of 500000 keys" in pair.good("kv", "usage")
+    clusters.until(lambda: "1 of 500000 keys" in pair.good("kv", "usage"), "the count follows the revocation", 10)
     assert pair.good("kv", "del", "app/", "--prefix", "--yes") == "1\n"
 
 

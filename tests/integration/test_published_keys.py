@@ -23,7 +23,7 @@ from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
 from tests.support import both_stores, loaded_commands, manual, small_client
-from tiercast import aio, transport
+from tiercast import aio, leases, transport
 
 pytestmark = [
     pytest.mark.integration,
@@ -256,6 +256,7 @@ def test_the_client_runs_transactions_locks_and_elections(system):
         with pytest.raises(tiercast.TimedOutError):
             client.lock("vote", timeout=0.1).acquire()
         system.run("kv", "lock", "vote", "--timeout", "1s", "--", "true", code=exits.Exit.TIMED_OUT)
+        two_site_cluster.until(lambda: len(client.get_prefix("vote/")) == 1, "both waiters have left the queue", 15)
     assert client.leader("vote") is None
     assert not client.txn([leadership.condition], [tiercast.Put("app/b", "2")]).succeeded
     with pytest.raises(tiercast.NotAllowedError):
@@ -401,7 +402,8 @@ def test_a_snapshot_with_published_keys_needs_a_recovery_instead_of_a_restore(sy
         list(inspect.store_commands_for(settings.ServerDirectoryLayout(directory)).restore(snapshot))
 
 
-def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):
+def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system, monkeypatch):
+    monkeypatch.setattr(leases, "FAILOVER_S", 600.0)  # even a long lease is then renewed every second
     world, client = system.world, system.client
     watch = system.local("north-b").watch("flags/", prefix=True)
     alias = world.root / "alias"  # the power cut kills every process that names the server's directory
@@ -415,7 +417,7 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     )
     assert not client.wait_published("flags/x", client.delete("flags/missing"), timeout=10).waiting
     before = next(watch)
-    with client.lease(ttl=3) as lease, line_cut():
+    with client.lease(ttl=600) as lease, line_cut():
         world.cut_power(BRANCH)
         for name in BRANCH:
             world.start(name)
@@ -431,6 +433,8 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
         assert "read-only; nothing was written" in finished(system.etcdctl("put", "flags/x", "lost")).stderr
         lock = ["etcdctl", f"--endpoints={NORTH}12:2379", "lock", "till", "echo", "locked"]
         two_site_cluster.until(lambda: finished(lock).stdout == "locked\n", "the branch's etcd grants a lock")
+        expiry = lease._until
+        two_site_cluster.until(lambda: lease._until > expiry, "the head office renews the lease during the cut")
         assert lease.alive
     caught_up = next(watch)
     assert [(event.type, event.item.key) for event in caught_up.events] == [

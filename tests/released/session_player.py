@@ -82,7 +82,8 @@ class Player:
     def write(self, name: str, content: Any) -> None:
         (self.system.root / name).write_text(json.dumps(content), encoding="utf-8")
 
-    def command(self, line: str, name: str = "", **options: Any) -> None:
+    def command(self, line: str, name: str = "", **options: Any) -> int:
+        """Run and record a command, and return its exit code."""
         words = line.split()
         ran = self.system.run(*words, **options)
         result: dict[str, Any] = {"exit": ran.code}
@@ -92,6 +93,7 @@ class Player:
         elif form in RAW_FORMS:
             result["stdout"] = ran.out
         self.record(name or line, result)
+        return ran.code
 
     def commands(self, text: str) -> None:
         """Run commands that are separated by line ends or by ` | `."""

@@ -234,9 +234,14 @@ class Script:
         self.document("group", roles=roles)
         self.system.do("apply", "group.json", "-y")
         self.started("active", "a")
-        self.player.command("switchover db -y --timeout 60s")
+        system.until(lambda: self._instance_states() == {"a": "active", "b": "synced"}, "the standby is synced")
+        if self.player.command("switchover db -y --timeout 60s") == 0:
+            self.started("active", "b")
         self.player.record("programs", {"b was active": "active" in self.starts()["b"]})
         self.calm()
+
+    def _instance_states(self) -> dict[str, str]:
+        return {one["role"]: one["does"] for one in self.system.ask("describe", "a")["instances"]}
 
 
 def _without_crash_loops(words: list[str]) -> list[str]:
