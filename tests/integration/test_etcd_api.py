@@ -56,6 +56,7 @@ class Shop:
             f"--cacert={self.directory / 'ca.pem'}",
             f"--cert={self.directory / 'cert.pem'}",
             f"--key={self.directory / 'key.pem'}",
+            "--dial-timeout=30s",
             "--command-timeout=30s",
         ]
         who = self.user if user is None else user
@@ -268,7 +269,7 @@ async def test_a_machine_of_another_cluster_fails_the_handshake(tmp_path: pathli
             await identity(foreign, served, other, "p1")
         (other / "ca.pem").write_bytes((tmp_path / "ca.pem").read_bytes())
         shop.directory = other
-        code, _out, _error = await shop.etcdctl("get", "a")
+        code, _out, _error = await shop.etcdctl("--dial-timeout=2s", "get", "a")
         assert code != 0
 
 

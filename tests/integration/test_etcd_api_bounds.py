@@ -197,7 +197,7 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
         made = listener.Listener(shop.mic)
         shop.port = await made.listen("127.0.0.1", ports.free(), lambda: listener.Tls(cert, key, b"".join(trusted)))
         try:
-            assert (await shop.etcdctl("put", "a", "1"))[0] != 0
+            assert (await shop.etcdctl("--dial-timeout=2s", "put", "a", "1"))[0] != 0
             trusted.append(world.authority.ca_pem)
             assert await shop.good("put", "a", "1") == "OK\n"
         finally:

@@ -2,7 +2,10 @@
 mistakes.
 """
 
+import contextlib
+import http.client
 import pathlib
+import ssl
 from collections.abc import Iterator
 
 import pytest
@@ -13,7 +16,7 @@ from coordinator import errors, names
 from coordinator.runtime.store import engine
 from coordinator.store import commands
 from coordinator.store.backends.etcd import store
-from tests.support import etcd_cluster, etcd_releases
+from tests.support import conditions, etcd_cluster, etcd_releases
 
 pytestmark = [
     pytest.mark.integration,
@@ -45,6 +48,14 @@ class Strict:
         self.files = [ca, self.cluster.directory / "cert.pem", self.cluster.directory / "key.pem"]
         self.grpc = self.cluster.endpoint("e0")
 
+    def is_healthy(self) -> bool:
+        ca, cert, key = self.files
+        tls = ssl.create_default_context(cafile=ca)
+        tls.load_cert_chain(cert, key)
+        with contextlib.closing(http.client.HTTPSConnection(self.http, timeout=10, context=tls)) as connection:
+            connection.request("GET", "/health")
+            return connection.getresponse().status == http.HTTPStatus.OK
+
     def opened(self, endpoint: str, *files: pathlib.Path | None) -> store.EtcdStore:
         ca, cert, key = (*files, None, None, None)[:3]
         used = engine.access_from_options(f"etcd://{endpoint}/x", ca, None, cert, key)
@@ -57,6 +68,7 @@ def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Strict]:
     made = Strict(tmp_path_factory.mktemp("strict") / "c")
     made.cluster.start("e0")
     try:
+        conditions.until(made.is_healthy, "etcd serves requests", ignoring=(OSError, http.client.HTTPException))
         yield made
     finally:
         made.cluster.end()

@@ -77,7 +77,7 @@ async def events(watch: port.Watch, wanted: int, limit_s: float = 60.0) -> list[
 async def test_the_death_of_any_member_loses_nothing_and_a_watch_goes_on(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
-    await store.commit(put(b"/w/0"))
+    await until_written(store, b"/w/0")
     watch = store.watch(b"/w/")
     assert (await watch.next()).reset is not None
     for number, name in enumerate(three.names, start=1):
@@ -96,7 +96,7 @@ async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
 ) -> None:
     watch = store.watch(b"/w/")
     await watch.next()
-    await store.commit(put(b"/w/0"))
+    await until_written(store, b"/w/0")
     assert await events(watch, 1) == [b"/w/0"]
     with frozen(three, three.names[0]):
         await until_written(store, b"/w/1")
@@ -108,7 +108,7 @@ async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
 async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_there_is_one(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
-    await store.commit(put(b"/k", b"before"))
+    await until_written(store, b"/k", b"before")
     watch = store.watch(b"/k")
     await watch.next()
     with frozen(three, *three.names[1:]):
@@ -434,7 +434,6 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
             await one.store("/t")
 
 
-@pytest.mark.real_timeouts("store")
 async def test_users_are_let_in_by_password_and_a_lost_token_is_fetched_anew(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         etcd_cluster.guard(one, "mic", "s3cret")

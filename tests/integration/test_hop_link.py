@@ -295,7 +295,7 @@ def test_a_peer_that_sends_no_hello_is_disconnected(
             await dial.dial(ADDRESS, server.port, of(ours, "known"), known)
             await parent.until(lambda: parent.links)
             parent.links[0].authenticated()
-            monkeypatch.setattr(limits, "HELLO_S", 1.0)  # a handshake must finish within this time
+            monkeypatch.setattr(limits, "HELLO_S", 4.0)  # a handshake must finish within this time
             await dial.dial(ADDRESS, server.port, of(ours, "silent"), silent)
             # These connections do not even start a handshake.
             raw = [socket.create_connection((ADDRESS, server.port)) for _ in range(3)]

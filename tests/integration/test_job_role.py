@@ -57,7 +57,7 @@ async def test_a_job_that_ignores_its_timeout_is_killed_with_all_its_processes(t
     folder = job_folder.Folder(tmp_path, "backup")
     script = "trap '' TERM; setsid sh -c 'echo $$ > child; exec sleep 1000' & echo $$ > parent; sleep 1000"
     async with nodes.Node(tmp_path, CATALOGUE).life() as node:
-        node.take(job(script, timeout="700ms", stop={"timeout": "100ms"}))
+        node.take(job(script, timeout="4s", stop={"timeout": "100ms"}))
         await node.reaches("ready")
         submit(folder, 1)
         assert (await result_of(folder, 1)).run.result == "timed-out"

@@ -154,10 +154,11 @@ async def replicated(primary: Node) -> None:
             await anyio.sleep(TICK_S)
 
 
-async def hurry(world: mic_world.World) -> None:
+async def advance_clock(world: mic_world.World, hurry: anyio.Event) -> None:
+    """Keep real time while a live primary has to renew its lease, and go faster once `hurry` is set."""
     while True:
         await anyio.sleep(TICK_S)
-        world.clock.now += PACE * TICK_S
+        world.clock.now += (PACE if hurry.is_set() else 1) * TICK_S
 
 
 @pytest.mark.system
@@ -173,7 +174,8 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
         first, second = (Node(base, name, shop.port) for name in ("first", "second"))
         for path in (base, *base.iterdir()):
             shutil.chown(path, USER, USER)
-        tasks.start_soon(hurry, shop.world)
+        hurry = anyio.Event()
+        tasks.start_soon(advance_clock, shop.world, hurry)
         try:
             first.start()
             await until(session, first, lambda seen: "first" in seen)
@@ -187,9 +189,13 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
             async with session.post(f"http://{first.rest}/switchover", json=change) as response:
                 assert response.status == 200, await response.text()
             await until(session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows)
+            with anyio.fail_after(shops.WAIT_S):  # Patroni names the leader before its promotion has ended
+                while await second.ask("select pg_is_in_recovery()") != "f":
+                    await anyio.sleep(TICK_S)
             await second.ask("insert into kept values (2)")
             await replicated(second)
             second.kill()
+            hurry.set()
             await until(session, first, lambda seen: seen.get("first") == "leader")
             assert await first.ask("select sum(value) from kept") == "3"
         except BaseException:

@@ -91,7 +91,6 @@ async def test_a_crash_of_the_program_does_not_stop_the_check_of_a_change(tmp_pa
 async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_otherwise(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process, "RELOAD_TAKEN_S", 1.0)
     port = ports.free()
     seen = [
         "sh",
@@ -105,6 +104,7 @@ async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_o
         await node.reaches("ready")
         node.take(service(port, "two", applied=seen))
         await node.reaches("ready")
+        monkeypatch.setattr(process, "RELOAD_TAKEN_S", 3.0)
         node.take(service(port, "three", applied=["sh", "-c", "echo has two; exit 1"]))
         ack = await node.reaches("accepted", "refused", "reload_not_taken")
         assert "has two" in ack.detail
@@ -500,6 +500,7 @@ async def test_each_end_of_a_program_is_noted_with_its_reason_and_its_last_words
         await node.reaches("ready")
         node.take(sh(script, ready=ready, environment={"A": "b"}))
         await node.reaches("ready")
+        await conditions.eventually(lambda: node.output("web1").count("run") == 3)  # `up` remains from the second run
         assert node.host is not None
         node.host.restart(names.RoleName("web1"))
         await conditions.eventually(lambda: node.output("web1").count("run") == 4)

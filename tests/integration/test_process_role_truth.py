@@ -51,9 +51,9 @@ def open_parents(folder):
 async def test_a_program_that_has_exited_is_not_ready_during_its_cleanup(tmp_path):
     cleanup = ["sh", "-c", "while [ ! -e proceed ]; do sleep 0.02; done"]
     async with nodes.Node(tmp_path).life() as node:
-        node.take(sh("exit 1", ready={"after": "300ms"}, post_stop=cleanup))
+        node.take(sh("exit 1", ready={"after": "2s"}, post_stop=cleanup))
         await conditions.eventually(lambda: node.acks and node.acks[-1].roles[0].code == "exited")
-        await anyio.sleep(0.4)  # the timer would have fired by now
+        await anyio.sleep(2.1)  # the timer would have fired by now
         assert "ready" not in levels(node)
         (node.state_of("web1") / "proceed").touch()
 

@@ -220,6 +220,7 @@ def test_every_coordinator_serves_etcd_clients(trio: Trio) -> None:
             "etcdctl",
             f"--endpoints={place.address}:{ETCD_PORT}",
             *files,
+            "--dial-timeout=20s",
             "--command-timeout=20s",
             *words,
         ]

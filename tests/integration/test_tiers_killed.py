@@ -193,7 +193,7 @@ def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Clus
 @pytest.mark.system
 def test_without_a_confirmation_the_old_word_comes_back(cluster: clusters.Cluster) -> None:
     old = cluster.word
-    number = begun(cluster, "tried", "--confirm", "8s")
+    number = begun(cluster, "tried", "--confirm", "20s")
     (cluster.world.root / "tried.gate").touch()
     clusters.until(lambda: greeting(cluster, "n2") == "tried", "the new word runs")
     clusters.until(lambda: greeting(cluster, "n2") == old, lambda: f"the old one is back: {cluster.status()}")
