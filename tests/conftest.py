@@ -166,8 +166,9 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)  # and whatever a test starts would inherit it
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("other")
-    own_mounts.enter()  # in each worker too, so that no test sees the mounts of a concurrent test
-    if hasattr(config, "workerinput") and OWN_NETWORKS:
+    if not hasattr(config, "workerinput"):
+        own_mounts.enter()  # the workers inherit the namespace
+    elif OWN_NETWORKS:
         own_network.enter()
     config.pluginmanager.register(SuiteTable())
 
