@@ -8,7 +8,7 @@ import urllib.request
 from bench.demo import addresses, cleanup, cluster
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
-from tests.integration.test_example_chain_runs import run
+from tests.integration.examples.test_example_chain_runs import run
 
 PLACES = {
     "c1": addresses.ServerAddress("c1", "central", "127.0.64.1"),

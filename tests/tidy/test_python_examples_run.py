@@ -3,12 +3,12 @@
 from tests.support import manual
 
 TESTS = {
-    "how-to/coordinate.md": "test_kv_render.py",
-    "how-to/develop.md": "test_dev.py",
-    "how-to/role-type.md": "test_roles_page.py",
-    "how-to/service-discovery.md": "test_services.py",
-    "reference/etcd.md": "test_etcd_api_programs.py",
-    "reference/python-client.md": "test_published_keys.py",
+    "how-to/coordinate.md": "keys/test_kv_render.py",
+    "how-to/develop.md": "keys/test_dev.py",
+    "how-to/role-type.md": "programs/test_roles_page.py",
+    "how-to/service-discovery.md": "programs/test_services.py",
+    "reference/etcd.md": "etcd_port/test_etcd_api_programs.py",
+    "reference/python-client.md": "keys/test_published_keys.py",
 }
 
 

@@ -12,10 +12,10 @@ from coordinator.host import role_types
 from tests.soak import refusals
 
 IN_STEPS = {"_mic_servers", "_mic_without_store", "_mic_site", "_addresses", "_site_names", "_other_site"}
-"""Performed by the suite `migrations`, and those of mic by tests/integration/test_store_moves.py."""
+"""Performed by the suite `migrations`, and those of mic by tests/integration/store/test_store_moves.py."""
 ELSEWHERE = {
     "_old_addresses": "it only warns",
-    "_admin_lockout": "tests/integration/test_admin_endpoint_recovery.py",
+    "_admin_lockout": "tests/integration/api/test_admin_endpoint_recovery.py",
 }
 
 

@@ -1,4 +1,4 @@
-"""`tiercast.testing` without the full package. tests/integration/test_dev.py has the real server."""
+"""`tiercast.testing` without the full package. tests/integration/keys/test_dev.py has the real server."""
 
 import os
 

@@ -1,0 +1,131 @@
+"""What a forked child or a daemon does with an inherited client harms neither the parent nor the child's own files."""
+
+import json
+import sys
+import textwrap
+
+import anyio
+import pytest
+
+from tests.integration.client import test_python_client_calls
+
+pytestmark = pytest.mark.anyio
+server = test_python_client_calls.server
+
+HELPERS = """
+import ctypes, gc, os, sys, threading, tiercast
+from coordinator.client import portable
+
+def join(child):
+    assert os.waitpid(child, 0)[1] == 0
+
+def join_discovery():  # a call does not wait for a slow discovery, whose thread uses a descriptor and locks
+    for thread in threading.enumerate():
+        if thread.name == "tiercast connect":
+            thread.join()
+
+def reuse_descriptors():
+    os.closerange(3, 64)
+    return [os.open(os.devnull, os.O_WRONLY) for _ in range(8)]
+
+def check_open(descriptors):
+    for descriptor in descriptors:
+        assert os.path.samestat(os.fstat(descriptor), os.stat(os.devnull))
+"""
+FORKS = {"fork": "os.fork()", "fork without hooks": "ctypes.PyDLL(None).fork()"}
+
+
+async def run_program(program, settings=None):
+    client = f"client = tiercast.Client(**{settings})\n" if settings else ""
+    command = [sys.executable, "-c", HELPERS + client + textwrap.dedent(program)]
+    with anyio.fail_after(test_python_client_calls.WITHIN_S):
+        result = await anyio.run_process(command, check=False)
+    assert (result.returncode, result.stderr.decode()) == (0, "")
+
+
+@pytest.mark.parametrize("fork", FORKS.values(), ids=FORKS)
+async def test_a_child_leaves_the_lease_and_the_lock_to_its_parent(server, fork):
+    server.items = [{"key": "/kv/job/1", "lease": 1, "create_revision": 7}]
+    program = f"""
+        with client.lease() as lease, client.lock("job") as lock:
+            join_discovery()
+            lease._ended._cond.acquire()  # as the thread that renews the lease does at times
+            if child := {fork}:
+                join(child)
+                assert lease.alive and lock.held
+                os._exit(0)
+            assert not lease.alive and not lock.held and lease.wait_lost() and lock.wait_lost()
+    """
+    await run_program(program, server.settings)
+    assert server.leases == {1}
+
+
+@pytest.mark.parametrize("ending", ["sys.exit()", "return"])
+async def test_a_child_of_a_handler_neither_removes_nor_releases_the_entry(server, ending):
+    program = f"""
+        def handle(entry):
+            if child := os.fork():
+                join(child)
+                os._exit(0)
+            {ending}
+        try:
+            client.take("sales/", handle)
+        except tiercast.UsageError:
+            pass
+    """
+    await run_program(program, server.settings)
+    assert (server.entries, server.leases) == (["1", "2", "3"], {1})
+
+
+@pytest.mark.parametrize("fork", [*FORKS.values(), "0"], ids=[*FORKS, "no fork"])
+@pytest.mark.parametrize("action", ["client.get('a')", "client.close()", "del client; gc.collect()"])
+async def test_a_daemon_keeps_the_files_that_reuse_the_descriptors_of_connections(server, fork, action):
+    program = f"""
+        client.get("a")
+        join_discovery()
+        if child := {fork}:
+            join(child)
+            client.get("a")
+            sys.exit()
+        descriptors = reuse_descriptors()
+        {action}
+        check_open(descriptors)
+    """
+    await run_program(program, server.settings)
+    assert len(server.transports) == 1 + ("get" in action)
+
+
+@pytest.mark.parametrize("module", ["tiercast", "portable"])
+@pytest.mark.parametrize("fork", FORKS.values(), ids=FORKS)
+async def test_a_child_continues_a_local_watch_and_sends_on_connections_of_its_own(tmp_path, module, fork):
+    requests = []
+
+    async def respond(stream):
+        requests.append(own := [])
+        async with stream:
+            async for line in stream:
+                own.append(kind := "send" if "write" in json.loads(line) else "watch")
+                batch = {"generation": 1, "revision": 1, "age_s": 0, "reset": True, "events": []}
+                await stream.send(json.dumps({"key": "k"} if kind == "send" else batch).encode() + b"\n")
+
+    program = f"""
+        os.environ["TIERCAST_SOCKET"] = "{tmp_path}/s"
+        local = {module}.Local()
+        watch = local.watch("flag")
+        next(watch), local.send("sales/", "1")
+        if child := {fork}:
+            join(child)
+            sys.exit()
+        descriptors = reuse_descriptors()
+        assert next(watch).reset
+        local.send("sales/", "2")
+        check_open(descriptors)
+    """
+    async with (
+        await anyio.create_unix_listener(tmp_path / "s") as listener,
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(listener.serve, respond)
+        await run_program(program)
+        tasks.cancel_scope.cancel()
+    assert requests == [["watch"], ["send"]] * 2
