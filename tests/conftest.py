@@ -4,7 +4,6 @@ Law: in CI nothing is left out (a skipped test is a failure), and nothing is ran
 (Hypothesis derives its examples from the test itself). Warnings are errors everywhere (pyproject.toml).
 """
 
-import collections
 import functools
 import gc
 import importlib.metadata
@@ -19,7 +18,7 @@ import hypothesis
 import pytest
 from xdist import scheduler
 
-from tests.support import own_mounts, own_network
+from tests.support import costs, own_mounts, own_network
 
 SUITE_TIMEOUT_S = {
     "unit": 60,
@@ -132,32 +131,12 @@ def place_of(nodeid: str) -> str:
     return MACHINE if suite == MACHINE and not free else file
 
 
-class SuiteTable:
-    """Tests and seconds of each suite, printed right before pytest's closing line.
-
-    Where several workers run them, the suites' seconds overlap: together they are more than the closing line says.
-    """
-
-    def __init__(self) -> None:
-        self.tests: collections.Counter[str] = collections.Counter()
-        self.seconds: collections.defaultdict[str, float] = collections.defaultdict(float)
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        suite = suite_of(report.nodeid)
-        self.seconds[suite] += report.duration
-        self.tests[suite] += report.when == "setup"
-
-    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        terminalreporter.section("seconds per suite")
-        for suite in filter(self.tests.get, SUITE_TIMEOUT_S):
-            terminalreporter.write_line(f"{suite:<12} {self.tests[suite]:>5} tests {self.seconds[suite]:>7.1f} s")
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     text = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
     parser.addoption("--seed", type=int, default=SEED, help=text)
     parser.addoption("--soak", action="store_true", help="also run the tests that are marked `soak`")
     text = "collect only the files of `make test` (quick) or of `make test-slow` (slow); see tests/slow.txt"
+    parser.addoption("--costs", type=pathlib.Path)
     parser.addoption("--files", choices=("quick", "slow"), help=text)
 
 
@@ -166,11 +145,12 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)  # and whatever a test starts would inherit it
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("other")
+    own_mounts.enter()
+    config.pluginmanager.register(costs.Meter())
     if not hasattr(config, "workerinput"):
-        own_mounts.enter()  # the workers inherit the namespace
+        config.pluginmanager.register(costs.Record(config.option.costs))
     elif OWN_NETWORKS:
         own_network.enter()
-    config.pluginmanager.register(SuiteTable())
 
 
 def pytest_report_header(config: pytest.Config) -> str:
