@@ -20,7 +20,7 @@ from coordinator.apitypes import kv
 from coordinator.client import api_client, https, key_requests
 from coordinator.host import contexts
 from tests.integration import two_site_cluster as clusters
-from tests.support import both_stores, etcd_cluster, files_in_use, loaded_commands
+from tests.support import both_stores, collectors, etcd_cluster, files_in_use, loaded_commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
 
@@ -158,7 +158,8 @@ def test_every_command_of_kv_works_through_ws_and_mic(pair: Pair) -> None:
         assert pair.good("kv", "txn", str(file)).startswith(expected)
     pair.good("kv", "lease", "revoke", lease)
     assert pair.world.run("kv", "get", "app/alive").code == 1
-    clusters.until(lambda: "1 of 500000 keys" in pair.good("kv", "usage"), "the count follows the revocation", 10)
+    collectors.wait_until_settled(pair.world.run)
+    assert "1 of 500000 keys" in pair.good("kv", "usage")
     assert pair.good("kv", "del", "app/", "--prefix", "--yes") == "1\n"
 
 
