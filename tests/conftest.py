@@ -1,7 +1,7 @@
-"""What every suite shares: its order, its time-out, the table of seconds, and how randomness is kept repeatable.
+"""Settings that all test suites share: their order, their timeouts, their division among workers, and their seeds.
 
-Law: in CI nothing is left out (a skipped test is a failure), and nothing is random unless a seed is requested
-(Hypothesis derives its examples from the test itself). Warnings are errors everywhere (pyproject.toml).
+In CI, a skipped test counts as a failure. Randomised tests use the same examples in every run, unless `--seed` selects
+another seed. Warnings are errors (see pyproject.toml).
 """
 
 import functools
@@ -31,12 +31,11 @@ SUITE_TIMEOUT_S = {
     "released": 480,
     "integration": 300,
 }
-"""Seconds after which a test of a suite is taken to hang, on the busiest machine; in the order in which the suites run
-in one process.
+"""The time after which a test counts as hanging, even on a busy machine. A single process runs the suites in this
+order.
 """
 
-MACHINE = "integration"
-FREE = (
+USING_FREE_PORTS = (
     "test_api_",
     "test_cli_",
     "test_etcd_api",
@@ -51,8 +50,8 @@ FREE = (
     "test_store_group",
     "test_store_nemesis",
 )
-"""Of its files those that may run concurrently with the others in one network: they take free ports, or an address of
-their own.
+"""The prefixes of the integration files that can share a network with other tests, because they use free ports or an
+address of their own.
 """
 OWN_NETWORKS = own_network.available()
 """Whether each worker has a network of its own, so that all files may run concurrently."""
@@ -68,7 +67,7 @@ PROGRAMS_OF_MARKER = {
     "alertmanager": ("prometheus-alertmanager",),
 }
 ON_LOOPBACK = ("test_api_server.py", "test_cli_process.py", "test_joining.py", "test_kv_system.py")
-"""The files of the suite `integration` whose tests are not all system tests."""
+"""The integration files that also have tests for `make test` or `make test-slow`."""
 SLOW = tuple(
     f"tests/{line}"
     for line in pathlib.Path(__file__).with_name("slow.txt").read_text(encoding="utf-8").splitlines()
@@ -92,77 +91,84 @@ LONG_TIMEOUTS_S = {
 }
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1
-BROKEN: dict[str, str] = {}
-"""By file, its first test that failed."""
-NOT_REACHED = "the story broke off before, in "
+FIRST_FAILURES: dict[str, str] = {}
+"""The name of the first test that has failed in each file."""
+NOT_REACHED = "an earlier test of this story failed: "
 
-# No deadline and no slowness check: both measure the machine, and two shared cores are noisy.
+# The deadline and the check for slow examples are off, because both depend on the machine's load.
 hypothesis.settings.register_profile(
-    "same",
+    "repeatable",
     derandomize=True,
     max_examples=100,
     deadline=None,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.register_profile(
-    "other", hypothesis.settings.get_profile("same"), derandomize=False, print_blob=True
+    "random", hypothesis.settings.get_profile("repeatable"), derandomize=False, print_blob=True
 )
-hypothesis.settings.load_profile("same")
+hypothesis.settings.load_profile("repeatable")
+
+
+def is_worker(config: pytest.Config) -> bool:
+    """Return whether this process is a worker of pytest-xdist."""
+    return hasattr(config, "workerinput")
 
 
 def suite_of(nodeid: str) -> str:
-    """The folder below tests/ that a test stands in."""
+    """Return the folder below tests/ that contains a test."""
     parts = pathlib.PurePosixPath(nodeid.partition("::")[0]).parts
     return parts[1] if len(parts) > 2 else ""
 
 
-def place_of(nodeid: str) -> str:
-    """What must run one after the other: tests of one file, and all that take fixed addresses of this machine."""
+def scheduling_group(nodeid: str) -> str:
+    """Return a key that is equal for all tests that must run one after another in the same worker."""
     file, suite = nodeid.partition("::")[0], suite_of(nodeid)
     if suite == "released" and os.geteuid() == 0:
         return nodeid  # each has a network namespace of its own
     if file.endswith("test_chain_stories.py"):
         return nodeid  # each runs in a process of its own
     if suite == "tidy":
-        return suite  # they share what they have read of all files
+        return suite  # these tests share the parsed source files
     if OWN_NETWORKS:
         return file
-    free = pathlib.PurePosixPath(file).name.startswith(FREE)
-    return MACHINE if suite == MACHINE and not free else file
+    uses_fixed_ports = suite == "integration" and not pathlib.PurePosixPath(file).name.startswith(USING_FREE_PORTS)
+    return suite if uses_fixed_ports else file
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    text = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
+    text = "the value of the `seed` fixture; a value other than the default also makes Hypothesis draw new examples"
     parser.addoption("--seed", type=int, default=SEED, help=text)
     parser.addoption("--soak", action="store_true", help="also run the tests that are marked `soak`")
     text = "collect only the files of `make test` (quick) or of `make test-slow` (slow); see tests/slow.txt"
-    parser.addoption("--costs", type=pathlib.Path)
+    parser.addoption("--costs", type=pathlib.Path, help="write the elapsed and CPU time of each test to this file")
     parser.addoption("--files", choices=("quick", "slow"), help=text)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to what it runs in the background
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # and whatever a test starts would inherit it
+    # A shell makes its background jobs ignore SIGINT, and the programs that the tests start would inherit that.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.option.seed != SEED:
-        hypothesis.settings.load_profile("other")
+        hypothesis.settings.load_profile("random")
     own_mounts.enter()
-    config.pluginmanager.register(costs.Meter())
-    if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(costs.Record(config.option.costs))
-    elif OWN_NETWORKS:
+    if is_worker(config) and OWN_NETWORKS:
         own_network.enter()
+    if config.option.costs is not None:
+        config.pluginmanager.register(costs.Meter())
+        if not is_worker(config):
+            config.pluginmanager.register(costs.Record(config.option.costs))
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    return f"seed: {config.option.seed} (again with --seed {config.option.seed})"
+    return f"seed: {config.option.seed} (repeat with --seed {config.option.seed})"
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """Work in the order of the collection. Xdist's own groups do nothing under this pytest."""
+    """Hand out the scheduling groups in the order of collection. The mark `xdist_group` has no effect here."""
     config.option.loadscopereorder = False
-    made = scheduler.LoadScopeScheduling(config, log)
-    made._split_scope = place_of
-    return made
+    scheduling = scheduler.LoadScopeScheduling(config, log)
+    scheduling._split_scope = scheduling_group
+    return scheduling
 
 
 @pytest.hookimpl(wrapper=True)
@@ -177,9 +183,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def is_system_file(file: str) -> bool:
-    """Whether a file starts real servers and is not in `ON_LOOPBACK`."""
+    """Return whether a file starts real servers and is not in `ON_LOOPBACK`."""
     suite = suite_of(file)
-    return suite == "released" or (suite == MACHINE and pathlib.PurePosixPath(file).name not in ON_LOOPBACK)
+    return suite == "released" or (suite == "integration" and pathlib.PurePosixPath(file).name not in ON_LOOPBACK)
 
 
 def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) -> bool | None:
@@ -192,7 +198,7 @@ def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) 
 
 
 def is_system_test(item: pytest.Item) -> bool:
-    """Whether a test needs root or a system package, or stands in a file of system tests."""
+    """Return whether a test needs root or a system package, or is in a file of system tests."""
     if is_system_file(file_of(item)):
         return True
     return any(item.get_closest_marker(marker) for marker in ("root", *PROGRAMS_OF_MARKER))
@@ -203,12 +209,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not config.option.soak:
         items[:] = [item for item in items if item.get_closest_marker("soak") is None]
     order = list(SUITE_TIMEOUT_S)
-    if hasattr(config, "workerinput"):
+    if is_worker(config):
         order.reverse()  # the longest files first, so that no worker is left alone with one at the end
     for item in items:
         suite = suite_of(item.nodeid)
         if suite not in order:
-            message = f"{item.nodeid} stands in no suite (have {', '.join(order)})"
+            message = f"{item.nodeid} is in none of the suites {', '.join(order)}"
             raise pytest.UsageError(message)
         if is_system_test(item):
             item.add_marker(pytest.mark.system)
@@ -223,33 +229,33 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def file_of(item: pytest.Item) -> str:
-    """Where its test stands."""
+    """Return the path of a test's file."""
     return item.nodeid.partition("::")[0]
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Of a story whose tests go on from one another, what follows a failure says nothing of the product."""
-    broken_by = BROKEN.get(file_of(item))
-    if broken_by is not None and item.get_closest_marker("story") is not None:
-        pytest.skip(f"{NOT_REACHED}{broken_by}")
+    """Skip the rest of a story after a failure, because each of its tests depends on the previous one."""
+    failed_test = FIRST_FAILURES.get(file_of(item))
+    if failed_test is not None and item.get_closest_marker("story") is not None:
+        pytest.skip(f"{NOT_REACHED}{failed_test}")
 
 
 def count_skip_as_failure(report: pytest.TestReport | pytest.CollectReport) -> None:
-    """In CI only. An expected failure is reported as skipped too, and is left alone."""
+    """Turn a skip into a failure in CI. Pytest also reports an expected failure as skipped, and that report stays."""
     if IN_CI and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
         if NOT_REACHED in str(reason):
-            return  # that failure counts, once
+            return  # the earlier failure has already been counted
         report.outcome = "failed"
-        report.longrepr = f"left out, and in CI nothing may be: {reason}"
+        report.longrepr = f"CI does not allow skipped tests: {reason}"
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed:
-        BROKEN.setdefault(file_of(item), item.name)
+        FIRST_FAILURES.setdefault(file_of(item), item.name)
     count_skip_as_failure(report)
     return report
 
@@ -263,7 +269,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 @pytest.fixture(scope="session")
 def anyio_backend() -> str:
-    """Tests marked `anyio` run on asyncio, as the product does."""
+    """Run the tests that are marked `anyio` on asyncio, as the product does."""
     return "asyncio"
 
 
@@ -298,5 +304,5 @@ def long_timeouts(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture
 def seed(pytestconfig: pytest.Config) -> int:
-    """For a test that wants one `random.Random`; a test of many seeds parametrises `seed` itself."""
+    """Return the seed of this run. A test that needs several seeds parametrises `seed` itself."""
     return int(pytestconfig.option.seed)

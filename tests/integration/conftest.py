@@ -1,7 +1,7 @@
-"""Real processes and sockets. Law: nothing that a test started outlives the tests of its file.
+"""The integration tests use real processes and sockets. No process may outlive the test file that started it.
 
-A process is recognised by a word in its environment, which children inherit, or by the run's temporary directory in
-its environment, command line or working directory, for those that were started with an environment of their own.
+A process is recognised by a marker in its environment, which its children inherit. A process with an environment of
+its own is recognised by the run's temporary directory in its environment, command line or working directory.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ STOPS_WITHIN_S = 60.0
 
 
 def traces(process: pathlib.Path) -> bytes:
-    """What shows where a process came from; nothing of one that is gone or waits to be reaped."""
+    """Return the environment, command line and working directory of a process, or nothing if it has exited."""
     try:
         texts = [(process / name).read_bytes() for name in ("environ", "cmdline")]
         return b"\0".join([*texts, os.fsencode((process / "cwd").readlink())])
@@ -31,7 +31,7 @@ def traces(process: pathlib.Path) -> bytes:
 
 
 def running(*words: bytes) -> dict[int, str]:
-    """Command lines by pid of the processes, other than this one, that bear one of the words."""
+    """Return the command line, by PID, of every other process whose traces contain one of the words."""
     found = {}
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         seen = traces(process)
@@ -65,7 +65,7 @@ def selected_installation(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def nothing_left_running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Fails the last test of a file that leaves a process, and ends that process by its pid."""
+    """Fail the last test of a file that leaves a process behind, and kill that process."""
     word = uuid.uuid4().hex
     os.environ[MARK] = word
     yield
