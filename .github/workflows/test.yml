@@ -1,4 +1,4 @@
-# Runs every test that needs no root. The system tests need root and network namespaces; `.ci/run` includes them.
+# Runs every deterministic test, as `make test-all` does, divided into jobs.
 name: test
 
 on:
@@ -10,9 +10,13 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  without-root:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, test-slow]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -21,4 +25,24 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: make --keep-going test test-slow
+      - run: make ${{ matrix.target }}
+
+  # These tests need the packages of Debian 12, and root for namespaces and loop devices.
+  system:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-system, test-extended]
+    container:
+      image: debian:12
+      options: --privileged --init --volume /dev:/dev --volume /tmp
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3-venv
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make ${{ matrix.target }}

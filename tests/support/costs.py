@@ -1,9 +1,9 @@
-"""Records the elapsed time and the CPU time of each test, and prints the most expensive files at the end of a run.
+"""Records the elapsed time and the CPU time of each test, if pytest is run with `--costs FILE`.
 
 A test's CPU time includes the processes that it has waited for. The servers of a shared fixture therefore count for
 the last test that uses them, and the children of a killed process do not count at all.
 
-`python -m tests.support.costs FILE...` prints the same table for the records that `--costs FILE` has written.
+`python -m tests.support.costs FILE...` prints the most expensive test files of such records.
 """
 
 import collections
@@ -71,22 +71,15 @@ class Record:
 
     def __init__(self, path):
         self._path, self._costs = path, collections.defaultdict(lambda: Cost(tests=1))
-        if path is not None:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(b"")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"")
 
     def pytest_runtest_logreport(self, report):
         cost = self._costs[report.nodeid]
         cost.add(Cost(0, report.duration, getattr(report, "cpu_s", 0.0)))  # a crashed worker reports none
-        if report.when == "teardown" and self._path is not None:
+        if report.when == "teardown":
             with self._path.open("a", encoding="utf-8") as file:
                 file.write(f"{cost.elapsed_s:.2f}\t{cost.cpu_s:.2f}\t{report.nodeid}\n")
-
-    def pytest_terminal_summary(self, terminalreporter):
-        has_many_files = len({test_id.partition("::")[0] for test_id in self._costs}) > SHOWN_FILES
-        if has_many_files and self._path is None:  # whoever asks for a record prints the table of all records
-            terminalreporter.section("most expensive files")
-            terminalreporter.write_line("\n".join(table(self._costs)))
 
 
 if __name__ == "__main__":

@@ -65,7 +65,6 @@ def read(tmp_path: pathlib.Path, *more: str) -> tuple[list[results.Result], list
     return list(found.revisions), list(found.missing)
 
 
-@pytest.mark.system
 def test_every_agent_of_a_short_run_gets_every_document_and_is_counted_by_its_ack(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -92,7 +91,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> list[results.Result]:
     return read(tmp_path_factory.mktemp("kept"), "--mode", "full", "--tls", "--change", "both", *ONCE)[0]
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_a_small_change_crosses_the_last_hop_as_a_delta(kept: list[results.Result]) -> None:
     moved = {
         change: min(one.hops["ic-agent"].bytes_down for one in kept if one.change == change)
@@ -101,7 +100,7 @@ def test_a_small_change_crosses_the_last_hop_as_a_delta(kept: list[results.Resul
     assert moved["small"] < moved["full"] / 2
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_minimal_agents_get_every_document_over_mutual_tls(tmp_path: pathlib.Path) -> None:
     found, _ = read(tmp_path, "--tls", "--mode", "lean", "--change", "both", *ONCE)
     assert {(one.mode, one.transport, one.acks) for one in found} == {("lean", "tls", AGENTS)}
@@ -109,14 +108,14 @@ def test_minimal_agents_get_every_document_over_mutual_tls(tmp_path: pathlib.Pat
     assert all(one.hops["ic-agent"].messages_up >= AGENTS for one in found)
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_one_run_measures_both_transports_and_each_peer_once(tmp_path):
     found, _ = read(tmp_path, "--also-tls", "--mode", "lean", "--peers", "tree-python", *ONCE)
     ran = [(one.system, one.transport) for one in found if one.revision == 1]
     assert ran == [("tiercast", "plain"), ("tiercast", "tls"), ("tree-python", "plain")]
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_no_program_of_a_run_imports_from_the_current_directory(tmp_path, monkeypatch):
     (tmp_path / "bench.py").write_text("raise SystemExit('a script of the user')")
     monkeypatch.chdir(tmp_path)
@@ -124,14 +123,14 @@ def test_no_program_of_a_run_imports_from_the_current_directory(tmp_path, monkey
     assert ({one.system for one in found}, missing) == ({"tiercast", "tree-python"}, [])
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Result]) -> None:
     assert {(one.system, one.mode, one.acks) for one in kept} == {("tiercast", "full", AGENTS)}
     assert {one.transport for one in kept} == {"tls"}
     assert {one.change for one in kept} == set(workload.CHANGES)
 
 
-@pytest.mark.system
+@pytest.mark.extended
 @pytest.mark.etcd
 def test_etcd_runs_with_mutual_tls_and_with_agents_that_verify_and_store(tmp_path):
     order = running_system.Order(SITES, AGENTS, True, "full", 1, tmp_path)
@@ -159,7 +158,7 @@ def test_a_peer_that_neither_verifies_nor_stores_is_not_compared_with_agents_tha
     assert done.returncode != 0
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_a_herd_is_measured_until_everybody_is_back() -> None:
     tree = links.Tree(sites=1, servers=AGENTS, tls=False, directory=None, loop=program.best_loop())
     found = {one.figure: one.value for one in asyncio.run(herded(tree))}
@@ -178,6 +177,7 @@ def test_a_peer_that_is_not_here_is_a_row_that_says_so() -> None:
     assert msgspec.json.decode(results.line(one)) == {"system": "nats", "missing": "not installed"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("signal_number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_leaves_no_process_and_no_file(
     tmp_path: pathlib.Path, signal_number: signal.Signals
@@ -226,7 +226,7 @@ def test_the_rounds_hold_all_revisions() -> None:
     assert sum(parameters.counted(turn) for turn in range(parameters.rounds)) == 5
 
 
-@pytest.mark.system
+@pytest.mark.extended
 def test_the_bench_of_the_api_measures_what_it_says() -> None:
     sizes = ("--servers", "20", "--sites", "3", "--document", "10", "--viewers", "3", "--runs", "2")
     done = subprocess.run(
@@ -240,7 +240,7 @@ def test_the_bench_of_the_api_measures_what_it_says() -> None:
     assert all(one.value > 0 for one in found)
 
 
-@pytest.mark.system
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_real_branches_get_two_changes_and_a_release_through_a_limited_uplink():
     options = (
@@ -269,7 +269,7 @@ def test_real_branches_get_two_changes_and_a_release_through_a_limited_uplink():
     assert values["all_cpu_us"] >= values["all_office_cpu_us"] > 0
 
 
-@pytest.mark.system
+@pytest.mark.extended
 @pytest.mark.timeout(600)
 def test_the_memory_of_an_installed_branch_grows_with_its_programs(tmp_path):
     archive = release_builds.Builder(tmp_path).build("9.0.0")

@@ -11,7 +11,7 @@ from bench import measures, saved
 from bench.kv import load, local, python_client, restart, systems
 from tests.support import installation
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
 
 
 class Memory:

@@ -6,7 +6,7 @@ import pytest
 
 from bench.store import failover, load, ours, weight
 
-pytestmark = [pytest.mark.integration, pytest.mark.anyio]
+pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.extended]
 
 
 async def test_a_killed_leader_is_replaced_and_acknowledged_writes_are_kept(tmp_path: pathlib.Path) -> None:
