@@ -22,6 +22,7 @@ RELEASES: Final = {
     7: "0.6.0",
     8: "0.7.0",
     9: "0.8.0",
+    10: "0.9.0",
 }
 """The first release that supports each protocol version."""
 

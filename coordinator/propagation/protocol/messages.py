@@ -14,7 +14,7 @@ import msgspec
 from coordinator import names
 from coordinator.propagation.protocol import objects
 
-PROTOCOL = 9
+PROTOCOL = 10
 """The newest protocol version that this release supports. A connection uses the lower of the versions that its two
 ends support. The module `versions` describes the differences.
 """
