@@ -33,7 +33,7 @@ class Backend(NamedTuple):
     lacks: Mapping[str, str] = MappingProxyType({})
 
     def param(self, name: str) -> Any:
-        """For `pytest.fixture(params=...)`."""
+        """Return the backend as a parameter of a fixture."""
         return pytest.param(self, id=name, marks=self.marks)
 
 
@@ -99,7 +99,7 @@ BACKENDS: Final[Mapping[str, Backend]] = {
     "memory": Backend(memory_store),
     "raft": Backend(raft_store),
     "raft of three": Backend(raft_follower),
-    # As a single member without faults, this backend passes every test. `holes` lists the guarantees that it breaks
+    # As a single member without faults, this backend passes every test. `defects` lists the guarantees that it breaks
     # otherwise.
     "pysyncobj": Backend(stock_store),
     "etcd": Backend(etcd_store(1), (pytest.mark.etcd,)),

@@ -5,22 +5,22 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.contracts import holes, machines
+from tests.contracts import defects, machines
 
 
-@pytest.fixture(params=["raft", pytest.param("pysyncobj", marks=pytest.mark.soak)])
+@pytest.fixture(params=["raft", pytest.param("pysyncobj", marks=pytest.mark.extended)])
 def side(request: pytest.FixtureRequest) -> str:
-    """Return the store on which a scenario runs. On pysyncobj, the key assertion must fail, and nothing else may."""
+    """Return the store on which a scenario runs. On pysyncobj, the marked assertion must fail, and no other."""
     side: str = request.param
     if side == "pysyncobj":
-        reason = holes.HOLES[request.function.__name__]
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=holes.OpenError, strict=True))
+        reason = defects.BY_TEST[request.function.__name__]
+        request.applymarker(pytest.mark.xfail(reason=reason, raises=defects.DefectError, strict=True))
     return side
 
 
 @pytest.fixture
-def member(side: str, tmp_path: pathlib.Path) -> Iterator[machines.Maker]:
+def member(side: str, tmp_path: pathlib.Path) -> Iterator[machines.MemberFactory]:
     """Return a factory for the member `m1` of a group, to which a test sends individual messages."""
-    maker = machines.Maker(side, tmp_path / "member")
-    yield maker
-    maker.close()
+    factory = machines.MemberFactory(side, tmp_path / "member")
+    yield factory
+    factory.close()

@@ -10,30 +10,30 @@ from coordinator.store import port
 from coordinator.store.backends.raft import messages
 from tests.support import conditions, stock_group, stock_store, store_group
 
-Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Trio"]]
+Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Group"]]
 
 
-class Trio(NamedTuple):
+class Group(NamedTuple):
     """Three running members, one of which can be partitioned from the others."""
 
     stores: Mapping[str, port.Store]
-    cut_off: Callable[[str], None]
-    deafen: Callable[[str], None]
+    partition: Callable[[str], None]
+    drop_incoming: Callable[[str], None]
     """Drop all further messages to the member. Its own messages still arrive."""
     failures: Callable[[], Sequence[BaseException]]
     """The errors that occurred inside any member."""
 
-    async def leader(self, *without: str) -> str:
+    async def leader(self, *excluded: str) -> str:
         """Return the leader once all members agree on it, apart from the excluded ones."""
-        found: set[str | None] = set()
+        leaders: set[str | None] = set()
 
-        async def agreed() -> bool:
-            found.clear()
-            found.update([(await s.status()).leader for name, s in self.stores.items() if name not in without])
-            return len(found) == 1 and found.isdisjoint({None, *without})
+        async def all_agree() -> bool:
+            leaders.clear()
+            leaders.update([(await s.status()).leader for name, s in self.stores.items() if name not in excluded])
+            return len(leaders) == 1 and leaders.isdisjoint({None, *excluded})
 
-        await conditions.eventually(agreed, within_s=stock_store.OPENED_S)
-        name = found.pop()
+        await conditions.eventually(all_agree, within_s=stock_store.OPENED_S)
+        name = leaders.pop()
         assert name is not None
         return name
 
@@ -48,47 +48,47 @@ async def read(store: port.Store, key: bytes) -> bytes | None:
 
 
 @contextlib.asynccontextmanager
-async def raft_trio(directory: pathlib.Path) -> AsyncIterator[Trio]:
+async def raft_group(directory: pathlib.Path) -> AsyncIterator[Group]:
     group = store_group.Group(directory)
     await group.make()
 
-    def lose(is_lost: Callable[[str, str], bool]) -> None:
+    def drop_messages(is_dropped: Callable[[str, str], bool]) -> None:
         for name, store in group.stores.items():
             assert store._links is not None
             links: Any = store._links[0]
-            links.send = _unless(is_lost, name, links.send)
+            links.send = _filtered_send(is_dropped, name, links.send)
 
-    def cut_off(victim: str) -> None:
-        lose(lambda sender, to: victim in (sender, to))
+    def partition(victim: str) -> None:
+        drop_messages(lambda sender, to: victim in (sender, to))
 
-    def deafen(victim: str) -> None:
-        lose(lambda _sender, to: to == victim)
+    def drop_incoming(victim: str) -> None:
+        drop_messages(lambda _sender, to: to == victim)
 
     try:
         await group.open()
-        yield Trio(group.stores, cut_off, deafen, lambda: group.stops)
+        yield Group(group.stores, partition, drop_incoming, lambda: group.stops)
     finally:
         await group.close()
 
 
-def _unless(
-    is_lost: Callable[[str, str], bool], own: str, send: Callable[[str, messages.Frame], None]
+def _filtered_send(
+    is_dropped: Callable[[str, str], bool], own: str, send: Callable[[str, messages.Frame], None]
 ) -> Callable[[str, messages.Frame], None]:
-    """Send as usual, except for the messages that the partition drops."""
+    """Return a replacement for `send` that omits the messages that the partition drops."""
 
-    def sending(to: str, frame: messages.Frame) -> None:
-        if not is_lost(own, to):
+    def filtered(to: str, frame: messages.Frame) -> None:
+        if not is_dropped(own, to):
             send(to, frame)
 
-    return sending
+    return filtered
 
 
 @contextlib.asynccontextmanager
-async def stock_trio(directory: pathlib.Path) -> AsyncIterator[Trio]:
+async def pysyncobj_group(directory: pathlib.Path) -> AsyncIterator[Group]:
     group = stock_group.Group(directory)
     try:
         await group.open()
-        yield Trio(
+        yield Group(
             group.stores,
             lambda victim: group.wire.cut_off(stock_group.named(victim)),
             lambda victim: group.wire.deaf.add(stock_group.named(victim)),
@@ -98,4 +98,4 @@ async def stock_trio(directory: pathlib.Path) -> AsyncIterator[Trio]:
         await group.close()
 
 
-TRIOS: Final[Mapping[str, Opening]] = {"raft": raft_trio, "pysyncobj": stock_trio}
+GROUPS: Final[Mapping[str, Opening]] = {"raft": raft_group, "pysyncobj": pysyncobj_group}

@@ -23,30 +23,30 @@ from coordinator.store.backends.raft import core, log, messages
 from coordinator.store.backends.raft.disk import files, journal, recovery
 from tests.support import stock_group, stock_store, store_disk
 
-OWN: Final = "m1"
-THREE: Final = (OWN, "m2", "m3")
+OWN_NAME: Final = "m1"
+THREE: Final = (OWN_NAME, "m2", "m3")
 FIVE: Final = (*THREE, "m4", "m5")
 CLUSTER: Final = names.ClusterId("c1")
-LONG_S: Final = 60.0  # time since the last message from a leader
-SETTLE_S: Final = 5.0
+LEADER_SILENCE_S: Final = 60.0  # time since the last message from a leader
+ELECTION_S: Final = 5.0
 
 
 class Machine(Protocol):
     """The member `m1`, which receives messages from the other members."""
 
-    def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
+    def receive_append(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
         """Deliver an append with entries of these terms after `prev`."""
         ...
 
-    def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
+    def grants_vote(self, candidate: str, term: int, last: log.Position) -> bool:
         """Return whether the member, after a while without a leader, votes for a candidate whose log ends at `last`."""
         ...
 
-    def stand(self) -> None:
+    def start_election(self) -> None:
         """Let the member time out and become a candidate in a new term, with no votes received yet."""
         ...
 
-    def voted(self, voter: str) -> None:
+    def receive_vote(self, voter: str) -> None:
         """Deliver another member's vote in the current term."""
         ...
 
@@ -54,12 +54,12 @@ class Machine(Protocol):
         """Propose a command as the leader, and return its log index."""
         ...
 
-    def agreed(self, follower: str, term: int, index: int) -> None:
+    def receive_append_response(self, follower: str, term: int, index: int) -> None:
         """Deliver a follower's response from `term`, which acknowledges all entries up to `index`."""
         ...
 
     @property
-    def leads(self) -> bool: ...
+    def is_leader(self) -> bool: ...
 
     @property
     def term(self) -> int: ...
@@ -87,7 +87,7 @@ class RaftMachine:
         source = store_disk.SeededRandom(1)
         try:
             if not journal.exists(self._files):
-                recovery.create_member(self._files, journal.Identity(CLUSTER, OWN, tuple(members)), source)
+                recovery.create_member(self._files, journal.Identity(CLUSTER, OWN_NAME, tuple(members)), source)
             self._opened = recovery.open_member(self._files, CLUSTER, source)
         except BaseException:
             self._files.close()
@@ -95,37 +95,37 @@ class RaftMachine:
         self._members = members
         self._now = 0.0
         opened = self._opened
-        self.core = core.Core(OWN, members, opened.raft_log, (opened.term, opened.vote), lambda: 0.5)
+        self.core = core.Core(OWN_NAME, members, opened.raft_log, (opened.term, opened.vote), lambda: 0.5)
         self.core.start(self._now)
 
-    def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
-        entries = tuple(entry(prev.index + at, one) for at, one in enumerate(terms, start=1))
-        self._hear(leader, messages.AppendEntries(term, prev, entries, commit, 0))
+    def receive_append(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
+        entries = tuple(entry(prev.index + offset, entry_term) for offset, entry_term in enumerate(terms, start=1))
+        self._receive(leader, messages.AppendEntries(term, prev, entries, commit, 0))
 
-    def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
-        self._now += LONG_S
-        answers = self._hear(candidate, messages.VoteRequest(term, last))
-        return messages.VoteResponse(term, granted=True) in answers
+    def grants_vote(self, candidate: str, term: int, last: log.Position) -> bool:
+        self._now += LEADER_SILENCE_S
+        responses = self._receive(candidate, messages.VoteRequest(term, last))
+        return messages.VoteResponse(term, granted=True) in responses
 
-    def stand(self) -> None:
-        self._now += LONG_S
-        self._give(messages.Tick())
+    def start_election(self) -> None:
+        self._now += LEADER_SILENCE_S
+        self._handle(messages.Tick())
         for other in self._members[1 : len(self._members) // 2 + 1]:
-            self._hear(other, messages.VoteResponse(self.core.term + 1, granted=True, pre=True))
+            self._receive(other, messages.VoteResponse(self.core.term + 1, granted=True, pre=True))
         assert self.core.raft_state is core.RaftState.CANDIDATE
 
-    def voted(self, voter: str) -> None:
-        self._hear(voter, messages.VoteResponse(self.core.term, granted=True))
+    def receive_vote(self, voter: str) -> None:
+        self._receive(voter, messages.VoteResponse(self.core.term, granted=True))
 
     def propose(self) -> int:
-        self._give(messages.Propose(((1, entry(0, 0).data),)))
+        self._handle(messages.Propose(((1, entry(0, 0).data),)))
         return self.core.log.last.index
 
-    def agreed(self, follower: str, term: int, index: int) -> None:
-        self._hear(follower, messages.AppendResponse(term, success=True, index=index, round=0))
+    def receive_append_response(self, follower: str, term: int, index: int) -> None:
+        self._receive(follower, messages.AppendResponse(term, success=True, index=index, round=0))
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.core.leader_state is not None
 
     @property
@@ -140,12 +140,12 @@ class RaftMachine:
         self._opened.writer.close()
         self._files.close()
 
-    def _hear(self, sender: str, message: messages.Message) -> list[messages.Message]:
-        return self._give(messages.Received(sender, message))
+    def _receive(self, sender: str, message: messages.Message) -> list[messages.Message]:
+        return self._handle(messages.Received(sender, message))
 
-    def _give(self, given: messages.Input) -> list[messages.Message]:
+    def _handle(self, event: messages.Input) -> list[messages.Message]:
         """Carry out the resulting outputs, and return the messages that were sent."""
-        outputs = self.core.handle(given, self._now)
+        outputs = self.core.handle(event, self._now)
         writer = self._opened.writer
         for output in outputs:
             if isinstance(output, messages.Persist):
@@ -153,11 +153,11 @@ class RaftMachine:
                 writer.sync()
         sent = [output.message for output in outputs if isinstance(output, messages.Send)]
         if any(isinstance(output, messages.Persist) and output.entries for output in outputs):
-            sent += self._give(messages.Persisted(self.core.log.last))
+            sent += self._handle(messages.Persisted(self.core.log.last))
         return sent
 
 
-class Recorder(pysyncobj.transport.Transport):  # type: ignore[misc] # the library has no types
+class RecordingTransport(pysyncobj.transport.Transport):  # type: ignore[misc] # the library has no types
     """A transport that records the messages that are sent."""
 
     def __init__(self) -> None:
@@ -173,54 +173,54 @@ class StockMachine:
     """A pysyncobj member that is ticked only when it must act on a timer."""
 
     def __init__(self, directory: pathlib.Path, members: Sequence[str]) -> None:
-        self._wire = Recorder()
+        self._wire = RecordingTransport()
         self._nodes = {name: stock_group.named(name) for name in members}
-        others = [node for name, node in self._nodes.items() if name != OWN]
+        others = [node for name, node in self._nodes.items() if name != OWN_NAME]
         settings = {**stock_store.LONE, **stock_store.kept(directory)}
-        self.node = stock_store.Node(self._nodes[OWN], others, settings, self._wire)
+        self.node = stock_store.Node(self._nodes[OWN_NAME], others, settings, self._wire)
         for other in others:
             self._wire._onNodeConnected(other)
 
-    def follow(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
-        entries = [self._entry(prev.index + at, one) for at, one in enumerate(terms, start=1)]
-        behind = {"prevLogIdx": prev.index + 1, "prevLogTerm": prev.term}
-        self._hear(
+    def receive_append(self, leader: str, term: int, prev: log.Position, terms: Sequence[int], commit: int) -> None:
+        entries = [self._entry(prev.index + offset, entry_term) for offset, entry_term in enumerate(terms, start=1)]
+        previous = {"prevLogIdx": prev.index + 1, "prevLogTerm": prev.term}
+        self._receive(
             leader,
             {
                 "type": "append_entries",
                 "term": term,
                 "entries": entries,
                 "commit_index": commit + 1,
-                **behind,
+                **previous,
             },
         )
 
-    def gives_vote(self, candidate: str, term: int, last: log.Position) -> bool:
-        reported = {"last_log_index": last.index + 1, "last_log_term": last.term}
-        answers = self._hear(candidate, {"type": "request_vote", "term": term, **reported})
-        return {"type": "response_vote", "term": term} in answers
+    def grants_vote(self, candidate: str, term: int, last: log.Position) -> bool:
+        last_entry = {"last_log_index": last.index + 1, "last_log_term": last.term}
+        responses = self._receive(candidate, {"type": "request_vote", "term": term, **last_entry})
+        return {"type": "response_vote", "term": term} in responses
 
-    def stand(self) -> None:
+    def start_election(self) -> None:
         """Tick until the member has requested votes."""
-        before, deadline = self.node.raftCurrentTerm, time.monotonic() + SETTLE_S
+        before, deadline = self.node.raftCurrentTerm, time.monotonic() + ELECTION_S
         while self.node.raftCurrentTerm == before:
-            assert time.monotonic() < deadline, "it never stood for election"
+            assert time.monotonic() < deadline, "the member did not start an election"
             self.node.doTick(0.001)
 
-    def voted(self, voter: str) -> None:
-        self._hear(voter, {"type": "response_vote", "term": self.node.raftCurrentTerm})
+    def receive_vote(self, voter: str) -> None:
+        self._receive(voter, {"type": "response_vote", "term": self.node.raftCurrentTerm})
 
     def propose(self) -> int:
         self.node.apply(entry(0, 0).data)
         self.node.doTick(0.0)
         return self._last()
 
-    def agreed(self, follower: str, _term: int, index: int) -> None:
-        self._hear(follower, {"type": "next_node_idx", "next_node_idx": index + 2, "reset": False, "success": True})
+    def receive_append_response(self, follower: str, _term: int, index: int) -> None:
+        self._receive(follower, {"type": "next_node_idx", "next_node_idx": index + 2, "reset": False, "success": True})
         self.node.doTick(0.0)
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.node.leading()
 
     @property
@@ -240,7 +240,7 @@ class StockMachine:
     def _entry(self, index: int, term: int) -> tuple[bytes, int, int]:
         return (b"\x01", index + 1, term)  # not a command, so no state machine has to interpret it
 
-    def _hear(self, sender: str, message: Mapping[str, object]) -> list[dict[str, Any]]:
+    def _receive(self, sender: str, message: Mapping[str, object]) -> list[dict[str, Any]]:
         self._wire.sent.clear()
         self._wire._onMessageReceived(self._nodes[sender], dict(message))
         return self._wire.sent
@@ -249,27 +249,27 @@ class StockMachine:
 MACHINES: Final[Mapping[str, Opening]] = {"raft": RaftMachine, "pysyncobj": StockMachine}
 
 
-class Maker:
+class MemberFactory:
     """Creates the member for one test, reopens it after it was closed, and closes it at the end."""
 
     def __init__(self, side: str, directory: pathlib.Path) -> None:
         self.directory = directory
         self._opening = MACHINES[side]
-        self._made: list[Machine] = []
+        self._opened: list[Machine] = []
 
     def __call__(self, members: Sequence[str] = THREE) -> Machine:
-        """Errors from opening the member are propagated."""
-        self._made.append(self._opening(self.directory, members))
-        return self._made[-1]
+        """Open or create the member. Errors from opening it are propagated."""
+        self._opened.append(self._opening(self.directory, members))
+        return self._opened[-1]
 
     def close(self) -> None:
-        while self._made:
-            self._made.pop().close()
+        while self._opened:
+            self._opened.pop().close()
 
 
 def main(side: str, directory: str, candidate: str, term: str) -> None:
-    given = Maker(side, pathlib.Path(directory))().gives_vote(candidate, int(term), log.Position(1, 1))
-    sys.stdout.write("yes" if given else "no")
+    granted = MemberFactory(side, pathlib.Path(directory))().grants_vote(candidate, int(term), log.Position(1, 1))
+    sys.stdout.write("yes" if granted else "no")
     sys.stdout.flush()
     os._exit(0)
 

@@ -23,7 +23,7 @@ from coordinator.store.backends.raft import transport
 from tests.support import conditions, stock_store, store_group
 
 PIECE_BYTES: Final = 64 * 1024
-HANG_UP_S: Final = 20.0
+CLOSE_S: Final = 20.0
 TICKS: Final = 50
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -34,12 +34,12 @@ class HostilePeer(NamedTuple):
     """One kind of client that connects to the port."""
 
     connect: Callable[[], Awaitable[Connection]]
-    head: Callable[[int], bytes]
+    header: Callable[[int], bytes]
     """Return the header of a frame of the given size."""
-    settle: Callable[[asyncio.StreamReader], Awaitable[None]]
+    wait_for_effect: Callable[[asyncio.StreamReader], Awaitable[None]]
     """Wait until the member closes the connection or, if it never does, until the input has had time to cause harm."""
 
-    async def say(self, *payload: bytes) -> None:
+    async def send(self, *payload: bytes) -> None:
         """Connect, send the data, and wait for the effect."""
         reader, writer = await self.connect()
         try:
@@ -47,14 +47,14 @@ class HostilePeer(NamedTuple):
                 for data in payload:
                     writer.write(data)
                     await writer.drain()
-                await self.settle(reader)
+                await self.wait_for_effect(reader)
         finally:
             writer.transport.abort()
 
     def frame(self, message: bytes) -> bytes:
         """Encode a message as pysyncobj does. Our protocol has no compression that could be abused."""
         packed = compressed(message)
-        return self.head(len(packed)) + packed
+        return self.header(len(packed)) + packed
 
 
 @functools.cache
@@ -67,21 +67,21 @@ class Port(NamedTuple):
 
     store: port.Store
     hostile_peers: Sequence[HostilePeer]
-    join: Callable[[], Awaitable[None]]
+    start_quorum: Callable[[], Awaitable[None]]
     """Start the other members that are needed for a quorum."""
 
 
-async def _hung_up(reader: asyncio.StreamReader) -> None:
-    async with asyncio.timeout(HANG_UP_S):
+async def _wait_for_close(reader: asyncio.StreamReader) -> None:
+    async with asyncio.timeout(CLOSE_S):
         while await reader.read(PIECE_BYTES):
             pass
 
 
-def _plain_head(size_bytes: int) -> bytes:
+def _pysyncobj_header(size_bytes: int) -> bytes:
     return struct.pack("<i", size_bytes)
 
 
-def _our_head(size_bytes: int) -> bytes:
+def _raft_header(size_bytes: int) -> bytes:
     return struct.pack("<IB", size_bytes, 1)
 
 
@@ -92,7 +92,7 @@ async def raft_port(directory: pathlib.Path) -> AsyncIterator[Port]:
     await group.make()
     await group.open(victim)
 
-    async def join() -> None:
+    async def start_quorum() -> None:
         await group.open(impostor, other)
         await group.leader()
 
@@ -102,7 +102,7 @@ async def raft_port(directory: pathlib.Path) -> AsyncIterator[Port]:
         _server, own = store_group.contexts(group.authority, impostor)
         foreign.verify_mode = ssl.CERT_NONE
 
-        async def in_the_clear() -> Connection:
+        async def without_tls() -> Connection:
             return await asyncio.open_connection(host, number)
 
         async def with_a_foreign_certificate() -> Connection:
@@ -112,11 +112,15 @@ async def raft_port(directory: pathlib.Path) -> AsyncIterator[Port]:
             reader, writer = await asyncio.open_connection(host, number, ssl=own, server_hostname="")
             hello = transport.Hello(transport.PROTOCOL, store_group.CLUSTER, impostor)
             data = msgspec.msgpack.encode(hello)
-            writer.write(_our_head(len(data)) + data)
+            writer.write(_raft_header(len(data)) + data)
             return reader, writer
 
-        kinds = (in_the_clear, with_a_foreign_certificate, as_a_member)
-        yield Port(group.stores[victim], [HostilePeer(connect, _our_head, _hung_up) for connect in kinds], join)
+        kinds = (without_tls, with_a_foreign_certificate, as_a_member)
+        yield Port(
+            group.stores[victim],
+            [HostilePeer(connect, _raft_header, _wait_for_close) for connect in kinds],
+            start_quorum,
+        )
     finally:
         await group.close()
 
@@ -129,7 +133,7 @@ async def stock_port(directory: pathlib.Path) -> AsyncIterator[Port]:
         async def connect() -> Connection:
             return await asyncio.open_connection(host, int(number))
 
-        async def settle(_reader: asyncio.StreamReader) -> None:
+        async def wait_for_effect(_reader: asyncio.StreamReader) -> None:
             before = store.ticks
 
             async def ticked() -> bool:
@@ -137,10 +141,10 @@ async def stock_port(directory: pathlib.Path) -> AsyncIterator[Port]:
 
             await conditions.eventually(ticked)
 
-        async def join() -> None:
+        async def start_quorum() -> None:
             """Do nothing, because the group has a single member."""
 
-        yield Port(store, [HostilePeer(connect, _plain_head, settle)], join)
+        yield Port(store, [HostilePeer(connect, _pysyncobj_header, wait_for_effect)], start_quorum)
 
 
 PORTS: Final[Mapping[str, Opening]] = {"raft": raft_port, "pysyncobj": stock_port}

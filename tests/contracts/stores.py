@@ -1,4 +1,4 @@
-"""Opens our store or pysyncobj on a disk, writes to it from a process that is killed, and passes its files on."""
+"""Gives the tests of known defects the same operations on the files of our store and of pysyncobj."""
 
 import asyncio
 import itertools
@@ -23,30 +23,30 @@ class Side(NamedTuple):
 
     opening: Callable[[pathlib.Path], Awaitable[Any]]
     """Open the store, or create it if the directory is empty. Return a `port.Store`."""
-    one_of_three: Callable[[pathlib.Path], Awaitable[None]]
+    create_group_member: Callable[[pathlib.Path], Awaitable[None]]
     """Create one member of a three-member group in the directory, and close it."""
-    as_member: Callable[[pathlib.Path], Awaitable[None]]
+    start_group_member: Callable[[pathlib.Path], Awaitable[None]]
     """Start and stop the member of a three-member group that was created in the directory."""
     snapshot: Callable[[Any], Awaitable[None]]
-    journal: str
+    journal_pattern: str
     """The names of the journal's files, as a pattern."""
-    grow: Callable[[pytest.MonkeyPatch], None]
+    upgrade: Callable[[pytest.MonkeyPatch], None]
     """Simulate an upgrade to a later version, whose log may contain one more kind of command."""
-    program: str
-    """Write until the process is killed, and print each acknowledged write."""
+    writer_module: str
+    """A program that writes until it is killed, and prints each acknowledged write."""
     missing: Callable[[pathlib.Path, list[int]], Awaitable[list[int]]]
     """Return the acknowledged writes that are missing after the store is reopened."""
-    poison: Callable[[Any], Awaitable[None]]
+    append_invalid_command: Callable[[Any], Awaitable[None]]
     """Append a command that no member can apply."""
-    put_and_fail: Callable[[Any, bytes], Awaitable[None]]
+    put_with_failing_callback: Callable[[Any, bytes], Awaitable[None]]
     """Put a key for a caller that raises an exception when it receives the outcome."""
-    patience_s: float
+    put_timeout_s: float
     """How long a put may take until it counts as never acknowledged."""
 
     async def acknowledges(self, store: port.Store, key: bytes, value: bytes = b"") -> bool:
         """Put the key, and return whether the write was acknowledged."""
         try:
-            async with asyncio.timeout(self.patience_s):
+            async with asyncio.timeout(self.put_timeout_s):
                 await put(store, key, value)
         except TimeoutError:
             return False
@@ -57,21 +57,21 @@ async def open_raft(directory: pathlib.Path) -> raft.RaftStore:
     return await store_writer.opened(directory, create=not directory.exists())
 
 
-def three(directory: pathlib.Path) -> store_group.Group:
+def group_of_three(directory: pathlib.Path) -> store_group.Group:
     return store_group.Group(directory.parent, (directory.name, "m2", "m3"))
 
 
-async def raft_of_three(directory: pathlib.Path) -> None:
-    await three(directory).make()
+async def raft_create_member(directory: pathlib.Path) -> None:
+    await group_of_three(directory).make()
 
 
-async def raft_member(directory: pathlib.Path) -> None:
-    group = three(directory)
+async def raft_start_member(directory: pathlib.Path) -> None:
+    group = group_of_three(directory)
     await group.open(directory.name)
     await group.close()
 
 
-async def stock_of_three(directory: pathlib.Path) -> None:
+async def stock_create_member(directory: pathlib.Path) -> None:
     nodes = [stock_group.named(name) for name in (directory.name, "m2", "m3")]
     wire = stock_group.Wire()
     settings = {**stock_store.LONE, **stock_store.kept(directory)}
@@ -92,25 +92,25 @@ async def stock_snapshot(store: stock_store.StockStore) -> None:
     await conditions.eventually(done)
 
 
-async def raft_poison(store: raft.RaftStore) -> None:
+async def raft_append_invalid_command(store: raft.RaftStore) -> None:
     proposal = await store._member.propose(commands.encode(commands.LeaseRevoke(2**40)))
     await proposal.accepted
 
 
-async def stock_poison(store: stock_store.StockStore) -> None:
+async def stock_append_invalid_command(store: stock_store.StockStore) -> None:
     store.node.apply(b"", "one argument too many")
 
 
-class Adopt(msgspec.Struct, frozen=True, array_like=True, tag=99):
+class NewCommand(msgspec.Struct, frozen=True, array_like=True, tag=99):
     """A command that only a later version has."""
 
 
-def grow_raft(monkeypatch: pytest.MonkeyPatch) -> None:
-    later = msgspec.msgpack.Decoder(tuple[int, Adopt | commands.Command])
+def raft_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    later = msgspec.msgpack.Decoder(tuple[int, NewCommand | commands.Command])
     monkeypatch.setattr(commands, "_DECODER", later)
 
 
-def grow_stock(monkeypatch: pytest.MonkeyPatch) -> None:
+def stock_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stock_store, "Node", stock_store.LaterNode)
 
 
@@ -118,18 +118,18 @@ class CallerError(Exception):
     """The exception that a failing caller raises."""
 
 
-def _fail(*_answer: object) -> None:
+def _fail(*_response: object) -> None:
     raise CallerError
 
 
-async def raft_put_and_fail(store: raft.RaftStore, key: bytes) -> None:
+async def raft_put_with_failing_callback(store: raft.RaftStore, key: bytes) -> None:
     asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
     proposal = await store._member.propose(commands.encode(commands.Txn(success=(commands.put(key, b""),))))
     proposal.result.add_done_callback(_fail)
     await proposal.result
 
 
-async def stock_put_and_fail(store: stock_store.StockStore, key: bytes) -> None:
+async def stock_put_with_failing_callback(store: stock_store.StockStore, key: bytes) -> None:
     store.node.apply(commands.encode(commands.Txn(success=(commands.put(key, b""),))), callback=_fail)
 
     async def failed() -> bool:
@@ -141,29 +141,29 @@ async def stock_put_and_fail(store: stock_store.StockStore, key: bytes) -> None:
 SIDES: Final[Mapping[str, Side]] = {
     "raft": Side(
         opening=open_raft,
-        one_of_three=raft_of_three,
-        as_member=raft_member,
+        create_group_member=raft_create_member,
+        start_group_member=raft_start_member,
         snapshot=raft_snapshot,
-        journal="journal-*",
-        grow=grow_raft,
-        program="tests.support.store_writer",
+        journal_pattern="journal-*",
+        upgrade=raft_upgrade,
+        writer_module="tests.support.store_writer",
         missing=store_writer.missing,
-        poison=raft_poison,
-        put_and_fail=raft_put_and_fail,
-        patience_s=10.0,
+        append_invalid_command=raft_append_invalid_command,
+        put_with_failing_callback=raft_put_with_failing_callback,
+        put_timeout_s=10.0,
     ),
     "pysyncobj": Side(
         opening=stock_store.open_store,
-        one_of_three=stock_of_three,
-        as_member=stock_of_three,  # pysyncobj creates any missing files
+        create_group_member=stock_create_member,
+        start_group_member=stock_create_member,  # pysyncobj creates any missing files
         snapshot=stock_snapshot,
-        journal="journal*",
-        grow=grow_stock,
-        program="tests.support.stock_writer",
+        journal_pattern="journal*",
+        upgrade=stock_upgrade,
+        writer_module="tests.support.stock_writer",
         missing=stock_writer.missing,
-        poison=stock_poison,
-        put_and_fail=stock_put_and_fail,
-        patience_s=0.5,
+        append_invalid_command=stock_append_invalid_command,
+        put_with_failing_callback=stock_put_with_failing_callback,
+        put_timeout_s=0.5,
     ),
 }
 
@@ -172,19 +172,19 @@ async def put(store: port.Store, key: bytes, value: bytes = b"") -> port.TxnResu
     return await store.commit(commands.Txn(success=(commands.put(key, value),)))
 
 
-async def refused(side: Side, directory: pathlib.Path) -> errors.TiercastError | None:
+async def open_error(side: Side, directory: pathlib.Path) -> errors.TiercastError | None:
     """Return the reason why the store cannot be opened, or None if it opens."""
 
-    async def act() -> None:
+    async def open_and_close() -> None:
         await (await side.opening(directory)).close()
 
-    return await refusal(act())
+    return await startup_error(open_and_close())
 
 
-async def refusal(act: Awaitable[None]) -> errors.TiercastError | None:
+async def startup_error(startup: Awaitable[None]) -> errors.TiercastError | None:
     """Return the error that the store raises for the content of the disk, or None if it raises none."""
     try:
-        await act
+        await startup
     except (errors.DamagedError, errors.IdentityError, errors.NotFoundError) as error:
         return error
     return None
@@ -195,7 +195,7 @@ class Writer:
 
     def __init__(self, side: Side, directory: pathlib.Path, start: int) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", side.program, str(directory), str(start)],
+            [sys.executable, "-m", side.writer_module, str(directory), str(start)],
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,

@@ -27,7 +27,7 @@ async def store(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Async
         yield opened
 
 
-async def begun(store: port.Store) -> int:
+async def initial_revision(store: port.Store) -> int:
     """Return the initial revision, which is above 0 for a backend that stores its own records among the keys."""
     return (await store.scan(b"")).revision
 
@@ -100,7 +100,7 @@ async def commit_until_resolved(store: port.Store, request: commands.Txn) -> por
 
 
 async def test_committed_value_is_readable(store: port.Store) -> None:
-    after = await begun(store) + 1
+    after = await initial_revision(store) + 1
     result = await store.commit(txn(commands.put(b"/a", b"1"), commands.put(b"/b", b"2")))
     assert result == port.TxnResult(True, after, (port.PutDone(), port.PutDone()))
     assert await store.get(b"/a") == port.KeyValue(b"/a", b"1", after, after, 1)
@@ -126,7 +126,7 @@ async def test_exactly_one_concurrent_compare_and_swap_succeeds(store: port.Stor
 
 
 async def test_scan_supports_limits_and_older_revisions(store: port.Store) -> None:
-    base = await begun(store)
+    base = await initial_revision(store)
     for at in range(4):
         await store.commit(txn(commands.put(b"/k/%d" % at, b"")))
     limited = await store.scan(b"/k/", limit=3)
@@ -182,7 +182,7 @@ async def test_watch_delivers_the_current_content_and_then_the_changes(store: po
 async def test_watch_from_a_revision_misses_nothing_and_ignores_keys_outside_its_prefix(
     store: port.Store,
 ) -> None:
-    base = await begun(store)
+    base = await initial_revision(store)
     for at in range(3):
         await store.commit(txn(commands.put(b"/w/%d" % at, b"")))
     watch = store.watch(b"/w/", base + 2)
@@ -198,7 +198,7 @@ async def test_watch_from_a_revision_misses_nothing_and_ignores_keys_outside_its
 
 
 async def test_a_watch_ends_when_the_store_closes(store: port.Store) -> None:
-    watch = store.watch(b"/w/", await begun(store) + 1)
+    watch = store.watch(b"/w/", await initial_revision(store) + 1)
     batches: list[port.Batch] = []
     first = asyncio.Event()
 
@@ -273,8 +273,8 @@ async def test_lease_command_is_rejected_if_its_conditions_no_longer_hold(store:
             await act
 
 
-async def test_bad_transactions_are_refused_and_change_nothing(store: port.Store) -> None:
-    base = await begun(store)
+async def test_invalid_transactions_are_rejected_and_change_nothing(store: port.Store) -> None:
+    base = await initial_revision(store)
     with pytest.raises(errors.UsageError):
         await store.commit(txn(commands.put(b"/a", b"1"), commands.put(b"/a", b"2")))
     with pytest.raises(errors.TooLargeError):
@@ -282,7 +282,7 @@ async def test_bad_transactions_are_refused_and_change_nothing(store: port.Store
     assert (await store.scan(b"")).revision == base
 
 
-async def test_a_whole_document_of_many_chunks_is_one_transaction(store: port.Store) -> None:
+async def test_a_document_of_many_chunks_is_written_in_one_transaction(store: port.Store) -> None:
     chunks = [commands.put(b"/body/%03d" % at, bytes([at]) * limits.CHUNK_BYTES) for at in range(64)]
     session = await store.open_session()
     whole = commands.Txn(success=tuple(chunks), request=commands.RequestId(session, 1))

@@ -36,7 +36,6 @@ SUITES: Final = {
     "http2": "tests.soak.http2:SUITE",
     "kubernetes": "tests.soak.kubernetes:SUITE",
     "published": "tests.soak.published:SUITE",
-    "pysyncobj": "tests.soak.stock_library:SUITE",
     "firefox": "tests.soak.firefox:SUITE",
     "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",

@@ -7,7 +7,7 @@ import threading
 import pysyncobj
 import pytest
 
-from tests.contracts import holes
+from tests.contracts import defects
 from tests.support import stock_store
 
 
@@ -21,10 +21,10 @@ def test_missing_private_attribute_is_reported_by_name() -> None:
         stock_store.verify({pysyncobj.SyncObj: ("_gone", "_applyCommand", "_too")})
 
 
-def test_every_hole_has_its_test() -> None:
-    files = pathlib.Path(__file__).parent.glob("test_holes_*.py")
+def test_every_known_defect_has_a_test() -> None:
+    files = pathlib.Path(__file__).parent.glob("test_defects_*.py")
     tests = set(re.findall(r"def (test_\w+)\(", "".join(path.read_text() for path in files)))
-    assert tests == set(holes.HOLES)
+    assert tests == set(defects.BY_TEST)
 
 
 @pytest.mark.anyio

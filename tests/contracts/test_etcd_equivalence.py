@@ -44,7 +44,7 @@ class Reference:
             env={**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"},
         )
 
-    def answers(self, steps: Sequence[Step]) -> list[Any]:
+    def run_steps(self, steps: Sequence[Step]) -> list[Any]:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         request = {"prefix": f"/r-{etcd_cluster.RANDOM.token(4)}/", "steps": steps}
@@ -53,7 +53,7 @@ class Reference:
         found: list[Any] = json.loads(self._process.stdout.readline())
         return found
 
-    def end(self) -> None:
+    def close(self) -> None:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.close()
@@ -64,26 +64,26 @@ class Reference:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[etcd_cluster.Cluster]:
     """An etcd with no other writers, so that revisions can be counted."""
-    with etcd_cluster.running(tmp_path_factory.mktemp("reference") / "c") as made:
-        yield made
+    with etcd_cluster.running(tmp_path_factory.mktemp("reference") / "c") as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
 def reference(cluster: etcd_cluster.Cluster) -> Iterator[Reference]:
-    made = Reference(cluster.client_ports["e0"])
-    yield made
-    made.end()
+    started = Reference(cluster.client_ports["e0"])
+    yield started
+    started.close()
 
 
-# --- a history --------------------------------------------------------------------------------------------------------
+# --- generated histories ----------------------------------------------------------------------------------------------
 
 
 def text(value: bytes) -> str:
     return base64.b64encode(value).decode()
 
 
-class Story:
-    """The generated steps. Revisions count from 0."""
+class StepGenerator:
+    """Generates the steps of one history. Revisions count from 0."""
 
     def __init__(self, source: random.Random) -> None:
         self._source = source
@@ -97,9 +97,9 @@ class Story:
             kind = "txn"
         match kind:
             case "scan":
-                return ["scan", text(source.choice(KEYS)), text(source.choice(ENDS[1:])), self._past()]
+                return ["scan", text(source.choice(KEYS)), text(source.choice(ENDS[1:])), self._random_revision()]
             case "compact":
-                return ["compact", self._past() or 1]
+                return ["compact", self._random_revision() or 1]
             case "grant":
                 self._leases += 1
                 return ["grant", self._leases, 600]
@@ -108,15 +108,15 @@ class Story:
             case _:
                 return [
                     "txn",
-                    self._many(self._compare, 2),
-                    self._many(self._operation, 3),
-                    self._many(self._operation, 2),
+                    self._up_to(self._compare, 2),
+                    self._up_to(self._operation, 3),
+                    self._up_to(self._operation, 2),
                 ]
 
-    def _past(self) -> int:
+    def _random_revision(self) -> int:
         return self._source.choice((0, self.revision, max(1, self.revision - 2), self.revision + 3))
 
-    def _many(self, make: Any, most: int) -> list[Step]:
+    def _up_to(self, make: Any, most: int) -> list[Step]:
         return [make() for _ in range(self._source.randint(0, most))]
 
     def _compare(self) -> Step:
@@ -145,29 +145,29 @@ class Story:
 def histories(seed: int) -> Iterator[list[Step]]:
     for number in range(HISTORIES):
         source = random.Random(seed * 1000 + number)
-        story, machine = Story(source), Machine()
+        generator, machine = StepGenerator(source), Machine()
         steps: list[Step] = []
         while len(steps) < STEPS:
-            step = story.step()
+            step = generator.step()
             steps.append(step)
-            machine.answer(step)
-            story.revision = machine.state.revision
+            machine.run_step(step)
+            generator.revision = machine.state.revision
         yield steps
 
 
-# --- who answers ------------------------------------------------------------------------------------------------------
+# --- the implementations ----------------------------------------------------------------------------------------------
 
 
 def command_of(step: Step, leases: dict[int, int], base: int) -> commands.Txn:
     _kind, compare, success, failure = step
     return commands.Txn(
-        tuple(compared(one, leases, base) for one in compare),
+        tuple(compare_of(one, leases, base) for one in compare),
         tuple(operation(one, leases) for one in success),
         tuple(operation(one, leases) for one in failure),
     )
 
 
-def compared(step: Step, leases: dict[int, int], base: int) -> commands.Compare:
+def compare_of(step: Step, leases: dict[int, int], base: int) -> commands.Compare:
     key, target, relation, operand = step
     value = base64.b64decode(operand) if isinstance(operand, str) else operand
     if target == commands.Target.LEASE:
@@ -226,7 +226,7 @@ class Machine:
         self._past: dict[int, mvcc.State] = {0: self.state}
         self._leases: dict[int, int] = {}
 
-    def answer(self, step: Step) -> Any:
+    def run_step(self, step: Step) -> Any:
         match step:
             case ["txn", *_]:
                 txn = command_of(step, self._leases, 0)
@@ -234,7 +234,7 @@ class Machine:
                     commands.check(txn)
                 except errors.UsageError:
                     return ["error", "duplicate_key"]
-                return self._applied(txn)
+                return self._apply(txn)
             case ["scan", start, end, revision]:
                 state = self._past.get(revision or self.state.revision)
                 if state is None or (revision or self.state.revision) < self.state.compacted:
@@ -242,17 +242,17 @@ class Machine:
                 names = base64.b64decode(start), base64.b64decode(end)
                 return describe_items(mvcc.select(state.keys, *names, 0)[0], self._leases, 0)
             case ["compact", revision]:
-                return self._applied(commands.Compact(revision))
+                return self._apply(commands.Compact(revision))
             case ["grant", number, ttl_s]:
-                answer = self._applied(commands.LeaseGrant(ttl_s))
+                answer = self._apply(commands.LeaseGrant(ttl_s))
                 self._leases[number] = self.state.counter
                 return answer
             case ["keep", number]:
-                return self._applied(commands.LeaseKeepalive(self._leases[number]))
+                return self._apply(commands.LeaseKeepalive(self._leases[number]))
             case _:
-                return self._applied(commands.LeaseRevoke(self._leases[step[1]]))
+                return self._apply(commands.LeaseRevoke(self._leases[step[1]]))
 
-    def _applied(self, command: commands.Command) -> Any:
+    def _apply(self, command: commands.Command) -> Any:
         self.state, result = mvcc.apply(self.state, command)
         self._past[self.state.revision] = self.state
         if isinstance(result, mvcc.Rejected):
@@ -271,9 +271,9 @@ class Backend:
         self._base = base
         self._leases: dict[int, int] = {}
 
-    async def answer(self, step: Step) -> Any:
+    async def run_step(self, step: Step) -> Any:
         try:
-            return await self._answer(step)
+            return await self._run_step(step)
         except errors.UsageError:
             return ["error", "duplicate_key"]
         except errors.NotFoundError:
@@ -281,7 +281,7 @@ class Backend:
         except errors.ConflictError:
             return ["error", "compacted"]
 
-    async def _answer(self, step: Step) -> Any:
+    async def _run_step(self, step: Step) -> Any:
         match step:
             case ["txn", *_]:
                 result = await self._store.commit(command_of(step, self._leases, self._base))
@@ -310,19 +310,19 @@ async def test_generated_histories_give_the_same_results_as_etcds_own_client(
 ) -> None:
     kinds: set[str] = set()
     for steps in histories(seed):
-        wanted = reference.answers(steps)
+        expected = reference.run_steps(steps)
         machine = Machine()
-        ours = [machine.answer(step) for step in steps]
-        for at, (step, mine, theirs) in enumerate(zip(steps, ours, wanted, strict=True)):
-            assert mine == theirs, f"step {at} of {steps[: at + 1]}: {step}"
+        ours = [machine.run_step(step) for step in steps]
+        for at, (step, actual, etcd_result) in enumerate(zip(steps, ours, expected, strict=True)):
+            assert actual == etcd_result, f"step {at} of {steps[: at + 1]}: {step}"
         async with await cluster.store(f"/h-{etcd_cluster.RANDOM.token(4)}") as store:
             base = (await store.scan(b"")).revision
             backend = Backend(store, base)
-            for at, (step, theirs) in enumerate(zip(steps, wanted, strict=True)):
-                assert await backend.answer(step) == theirs, f"step {at} of {steps[: at + 1]}: {step}"
+            for at, (step, etcd_result) in enumerate(zip(steps, expected, strict=True)):
+                assert await backend.run_step(step) == etcd_result, f"step {at} of {steps[: at + 1]}: {step}"
             if machine.state.compacted == 0 and machine.events:
-                await same_events(store, base, machine.events)
-        kinds |= {":".join(map(str, one[:2])) if one[0] in {"error", "txn"} else one[0] for one in wanted}
+                await assert_same_events(store, base, machine.events)
+        kinds |= {":".join(map(str, one[:2])) if one[0] in {"error", "txn"} else one[0] for one in expected}
     assert kinds >= {
         "txn:True",
         "txn:False",
@@ -334,26 +334,26 @@ async def test_generated_histories_give_the_same_results_as_etcds_own_client(
     }
 
 
-async def same_events(store: port.Store, base: int, wanted: list[port.Event]) -> None:
+async def assert_same_events(store: port.Store, base: int, expected: list[port.Event]) -> None:
     """A watch from the first revision must also deliver the same changes in the same order."""
     watch = store.watch(b"", base + 1)
     found: list[tuple[bytes, bytes, int, bool]] = []
-    while len(found) < len(wanted):
+    while len(found) < len(expected):
         batch = await watch.next()
         assert batch.reset is None
-        found += [shape(event, base) for event in batch.events]
+        found += [describe_event(event, base) for event in batch.events]
     watch.close()
-    assert found == [shape(event, 0) for event in wanted]
+    assert found == [describe_event(event, 0) for event in expected]
 
 
-def shape(event: port.Event, base: int) -> tuple[bytes, bytes, int, bool]:
+def describe_event(event: port.Event, base: int) -> tuple[bytes, bytes, int, bool]:
     return event.item.key, event.item.value, event.item.mod_revision - base, event.deleted
 
 
 A, B = text(b"a"), text(b"b")
 EVERYTHING: Step = ["scan", text(b"\0"), text(b"\xff\xff"), 0]
 LEASES: dict[str, list[Step]] = {
-    "a revoked lease takes its keys": [
+    "revoking a lease deletes its keys": [
         ["grant", 1, 60], ["txn", [], [["put", A, A, 1], ["put", B, B, 0]], []], ["revoke", 1], EVERYTHING,
         ["revoke", 1], ["keep", 1], ["txn", [], [["put", A, A, 1]], []],
     ],
@@ -361,22 +361,22 @@ LEASES: dict[str, list[Step]] = {
         ["grant", 1, 60], ["grant", 2, 60], ["txn", [], [["put", A, A, 1]], []], ["txn", [], [["put", A, B, 2]], []],
         ["revoke", 1], EVERYTHING, ["revoke", 2], EVERYTHING,
     ],
-    "a put without a lease frees the key": [
+    "a put without a lease detaches the key": [
         ["grant", 1, 60], ["txn", [], [["put", A, A, 1]], []], ["txn", [], [["put", A, A, 0]], []], ["revoke", 1],
         EVERYTHING,
     ],
-    "a lease without keys raises no revision": [
+    "a lease without keys does not change the revision": [
         ["grant", 1, 60], ["keep", 1], ["revoke", 1], ["txn", [], [["put", A, A, 0]], []],
     ],
-    "all keys of a lease go at one revision": [
+    "all keys of a lease are deleted at one revision": [
         ["grant", 1, 60], ["txn", [], [["put", A, A, 1], ["put", B, B, 1]], []], ["revoke", 1],
         ["txn", [], [["put", A, A, 0]], []], EVERYTHING,
     ],
-    "an unknown lease refuses the whole transaction": [
+    "an unknown lease fails the whole transaction": [
         ["txn", [], [["put", A, A, 0], ["put", B, B, 7]], []], EVERYTHING,
         ["txn", [[A, 0, 0, 1]], [["put", A, A, 7]], [["put", B, B, 0]]], EVERYTHING,
     ],
-    "a deleted key is born again, and its lease has let it go": [
+    "a recreated key is not attached to its former lease": [
         ["grant", 1, 60], ["txn", [], [["put", A, A, 1]], []], ["txn", [], [["delete", A, ""]], []],
         ["txn", [], [["put", A, B, 0]], []], ["revoke", 1], EVERYTHING,
     ],
@@ -388,9 +388,9 @@ async def test_leases_give_the_same_results_as_etcds_own_client(
     cluster: etcd_cluster.Cluster, reference: Reference, name: str
 ) -> None:
     steps = LEASES[name]
-    wanted = reference.answers(steps)
+    expected = reference.run_steps(steps)
     machine = Machine()
-    assert [machine.answer(step) for step in steps] == wanted
+    assert [machine.run_step(step) for step in steps] == expected
     async with await cluster.store(f"/l-{etcd_cluster.RANDOM.token(4)}") as store:
         backend = Backend(store, (await store.scan(b"")).revision)
-        assert [await backend.answer(step) for step in steps] == wanted
+        assert [await backend.run_step(step) for step in steps] == expected
