@@ -1,4 +1,4 @@
-"""Records the elapsed time and the CPU time of each test, if pytest is run with `--costs FILE`.
+"""Records the elapsed time and the CPU time of each test, if pytest is run with `--costs=FILE`.
 
 A test's CPU time includes the processes that it has waited for. The servers of a shared fixture therefore count for
 the last test that uses them, and the children of a killed process do not count at all.
