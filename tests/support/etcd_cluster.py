@@ -2,22 +2,22 @@
 
 import atexit
 import contextlib
+import functools
 import pathlib
 import shutil
 import signal
 import ssl
 import subprocess
 import tempfile
-import time
 import urllib.request
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Self
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Self, TypeVar
 
 import msgspec
 import trustme
 
 from bench import ports
-from coordinator import names
+from coordinator import errors, names
 from coordinator.host import clock
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.etcd import store as etcd
@@ -30,6 +30,7 @@ ANSWER_S = 30.0
 LOGIN = "/v3/auth/authenticate"
 ROOT_PASSWORD = "root-pw"
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()
+_Result = TypeVar("_Result")
 
 
 class Cluster:
@@ -127,12 +128,14 @@ class Cluster:
 
     def ready(self) -> None:
         """Wait until every running member knows a leader."""
-        until = time.monotonic() + START_S
         for name in self.processes:
-            while not self.leads(name):
-                log = self.directory / f"{name}.log"
-                assert time.monotonic() < until, f"{name} is not ready: {log.read_text()[-2000:]}"
-                time.sleep(0.02)
+            log = self.directory / f"{name}.log"
+            conditions.until(
+                functools.partial(self.leads, name),
+                lambda log=log: f"{log.stem} is ready: {log.read_text()[-2000:]}",
+                START_S,
+                pause_s=0.02,
+            )
 
     def leads(self, name: str) -> str:
         """The leader that this member follows; empty where it has none."""
@@ -172,11 +175,17 @@ class Cluster:
         endpoints = tuple(self.endpoint(name) for name in self.names)
         return access.Access(access.Address(endpoints, prefix), self.ca_pem, user, password)
 
-    async def store(self, prefix: str, cluster: str = "c1", **more: str) -> etcd.EtcdStore:
-        """A store below the prefix, created if there is none."""
+    async def store(
+        self, prefix: str, cluster: str = "c1", *, patience_s: float = START_S, **more: str
+    ) -> etcd.EtcdStore:
+        """Open the store below the prefix, and create it if there is none.
+
+        The opening may take `patience_s` longer than the product allows. Later calls have the usual timeouts.
+        """
         made = etcd.EtcdStore(self.access(prefix, **more), names.ClusterId(cluster), CLOCK, RANDOM, create=True)
         try:
-            await made.ensure_connected()
+            with patient(made, patience_s):
+                await made.ensure_connected()
         except BaseException:
             await made.close()
             raise
@@ -196,6 +205,29 @@ class Cluster:
             return []
         place = self.directory
         return ["--cert-file", str(place / "cert.pem"), "--key-file", str(place / "key.pem")]
+
+
+@contextlib.contextmanager
+def patient(store: etcd.EtcdStore, patience_s: float = START_S) -> Iterator[None]:
+    """Move the deadline of the store's calls, for the steps of a test that must succeed on a busy machine."""
+    store.gateway.patience_s = patience_s
+    try:
+        yield
+    finally:
+        store.gateway.patience_s = 0.0
+
+
+async def when_available(call: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Return the result of a store call once etcd has recovered from a fault. The call must be safe to repeat."""
+    results = []
+
+    async def succeeds() -> bool:
+        with contextlib.suppress(errors.NoQuorumError, errors.UnknownOutcomeError):
+            results.append(await call())
+        return bool(results)
+
+    await conditions.eventually(succeeds, "etcd is available", START_S)
+    return results[0]
 
 
 def guard(cluster: Cluster, user: str, password: str) -> None:

@@ -7,7 +7,7 @@ import random
 from bench.store import service
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import store as etcd
-from tests.support import etcd_cluster, store_clients
+from tests.support import conditions, etcd_cluster, store_clients
 from tests.support import store_history as history
 
 CLIENTS = 5
@@ -71,14 +71,17 @@ async def life(cluster: etcd_cluster.Cluster, seed: int, rounds: int) -> tuple[s
     clients = [_Client(_Link(store), number, seed) for number, store in enumerate(stores)]
     running = [asyncio.ensure_future(client.run(counts, 0.005)) for client in clients]
     await disturb(cluster, random.Random(seed), rounds)
-    async with asyncio.timeout(60):  # on a busy machine, few writes may have happened by the end of the faults
-        while len(counts.acknowledged) < ENOUGH and not any(one.done() for one in running):  # noqa: ASYNC110 the clients tell nothing
-            await asyncio.sleep(0.02)
+    # On a busy machine, few writes may have happened by the end of the faults.
+    await conditions.eventually(
+        lambda: len(counts.acknowledged) >= ENOUGH or any(one.done() for one in running), "enough writes", pause_s=0.02
+    )
     for client in clients:
         client.stopping = True
     await asyncio.wait_for(asyncio.gather(*running), 60)
-    last = await _Client(_Link(stores[0]), CLIENTS, seed).read_all()
-    marks = {item.key.removeprefix(store_clients.MARKS) for item in (await stores[0].scan(store_clients.MARKS)).items}
+    with etcd_cluster.patient(stores[0]):
+        last = await _Client(_Link(stores[0]), CLIENTS, seed).read_all()
+        stored = await stores[0].scan(store_clients.MARKS)
+    marks = {item.key.removeprefix(store_clients.MARKS) for item in stored.items}
     for store in stores:
         await store.close()
     operations = [*(one for client in clients for one in client.operations), *last]

@@ -148,12 +148,6 @@ async def slow_line(cluster, delay_s):
 async def test_the_timeouts_and_the_lease_grow_while_etcd_is_slow_and_shrink_afterwards(cluster, monkeypatch):
     delay_s, clock, random = [0.0], etcd_cluster.CLOCK, etcd_cluster.RANDOM
 
-    async def until_answered(act):
-        with anyio.fail_after(WITHIN_S):
-            while True:
-                with contextlib.suppress(errors.NoQuorumError, errors.UnknownOutcomeError):
-                    return await act()
-
     async def lease_ttl_s():
         lease = (await store.get(keys.LEASE)).lease
         return int(cluster.ask("e0", "/v3/lease/timetolive", ID=lease)["grantedTTL"])
@@ -162,10 +156,10 @@ async def test_the_timeouts_and_the_lease_grow_while_etcd_is_slow_and_shrink_aft
         slow_line(cluster, delay_s) as line,
         etcd.EtcdStore(line, names.ClusterId("c"), clock, random, create=True) as store,
     ):
-        await until_answered(store.ensure_connected)
+        await etcd_cluster.when_available(store.ensure_connected)
         store.gateway.latency = latency.Latency()
         delay_s[0] = 2.0  # longer than a call may take
-        await until_answered(lambda: store.get(b"/k"))
+        await etcd_cluster.when_available(lambda: store.get(b"/k"))
         delay_s[0] = 0.0
         leader = await leadership.Leadership.acquire(
             store, leadership.LeadershipEnv(names.ServerId("a"), clock, random)

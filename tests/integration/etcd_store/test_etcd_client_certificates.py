@@ -22,7 +22,6 @@ pytestmark = [
     pytest.mark.integration,
     pytest.mark.etcd,
     pytest.mark.anyio,
-    pytest.mark.real_timeouts("store"),
 ]
 
 
@@ -75,14 +74,11 @@ def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Strict]:
 
 
 async def refused(opened: store.EtcdStore) -> errors.TiercastError:
-    """What it says once etcd has started."""
+    """Return the error with which the store's first read fails."""
     async with opened:
-        while True:
-            try:
-                await opened.get(b"a")
-            except errors.TiercastError as wrong:
-                if "connection refused" not in wrong.message:
-                    return wrong
+        with pytest.raises(errors.TiercastError) as raised:
+            await opened.get(b"a")
+    return raised.value
 
 
 async def test_each_mistake_of_an_address_is_named_with_the_option_that_mends_it(strict: Strict) -> None:

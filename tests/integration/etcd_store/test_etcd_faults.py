@@ -13,7 +13,7 @@ from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, history_marks
 from coordinator.store.backends.etcd import store as etcd
 from coordinator.store.backends.raft.disk import snapshot
-from tests.support import etcd_cluster, idle_time
+from tests.support import conditions, etcd_cluster, idle_time
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 
@@ -49,17 +49,15 @@ def frozen(cluster: etcd_cluster.Cluster, *names: str) -> Iterator[None]:
         cluster.thaw(*names)
 
 
-async def until_written(store: port.Store, key: bytes, value: bytes = b"", limit_s: float = 60.0) -> int:
-    """Under one request id, again and again; the revision."""
-    session = 0
-    async with asyncio.timeout(limit_s):
-        while True:
-            try:
-                session = session or await store.open_session()
-                request = commands.RequestId(session, 1, 0)
-                return (await store.commit(commands.Txn((), (commands.put(key, value),), (), request))).revision
-            except (errors.NoQuorumError, errors.UnknownOutcomeError):
-                await asyncio.sleep(0.05)
+async def put_when_available(store: port.Store, key: bytes, value: bytes = b"") -> int:
+    """Put the key exactly once when etcd is available, and return the revision."""
+    request = commands.RequestId(await etcd_cluster.when_available(store.open_session), 1, 0)
+    txn = commands.Txn((), (commands.put(key, value),), (), request)
+    return (await etcd_cluster.when_available(lambda: store.commit(txn))).revision
+
+
+async def get_when_available(store: port.Store) -> port.KeyValue | None:
+    return await etcd_cluster.when_available(lambda: store.get(b"/k"))
 
 
 async def events(watch: port.Watch, wanted: int, limit_s: float = 60.0) -> list[bytes]:
@@ -77,16 +75,17 @@ async def events(watch: port.Watch, wanted: int, limit_s: float = 60.0) -> list[
 async def test_the_death_of_any_member_loses_nothing_and_a_watch_goes_on(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
-    await until_written(store, b"/w/0")
+    await put_when_available(store, b"/w/0")
     watch = store.watch(b"/w/")
     assert (await watch.next()).reset is not None
     for number, name in enumerate(three.names, start=1):
         three.kill(name)
-        await until_written(store, b"/w/%d" % number)
+        await put_when_available(store, b"/w/%d" % number)
         assert await events(watch, 1) == [b"/w/%d" % number]
         three.start(name)
         three.ready()
-    assert len((await store.scan(b"/w/")).items) == 4
+    with etcd_cluster.patient(store):
+        assert len((await store.scan(b"/w/")).items) == 4
     watch.close()
 
 
@@ -96,10 +95,10 @@ async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
 ) -> None:
     watch = store.watch(b"/w/")
     await watch.next()
-    await until_written(store, b"/w/0")
+    await put_when_available(store, b"/w/0")
     assert await events(watch, 1) == [b"/w/0"]
     with frozen(three, three.names[0]):
-        await until_written(store, b"/w/1")
+        await put_when_available(store, b"/w/1")
         assert await events(watch, 1) == [b"/w/1"]
     watch.close()
 
@@ -108,7 +107,7 @@ async def test_a_frozen_member_is_gone_round_and_its_watch_moves(
 async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_there_is_one(
     three: etcd_cluster.Cluster, store: port.Store
 ) -> None:
-    await until_written(store, b"/k", b"before")
+    await put_when_available(store, b"/k", b"before")
     watch = store.watch(b"/k")
     await watch.next()
     with frozen(three, *three.names[1:]):
@@ -117,15 +116,18 @@ async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_the
                 await store.get(b"/k")
             with pytest.raises(errors.NoQuorumError):  # it is known by now: nothing was done
                 await store.commit(put(b"/k", b"never"))
-        status = await store.status()
-        assert len(status.members) == 3
+
+        async def lists_all_members() -> bool:
+            return len((await store.status()).members) == 3
+
+        await conditions.eventually(lists_all_members, "the status lists the members without a quorum")
     with frozen(three, *three.names):
         status = await store.status()
         assert (status.members, status.leader, status.shared) == ((), None, True)
         assert "did not respond" in status.alarms[0]
-    await until_written(store, b"/k", b"after")
+    await put_when_available(store, b"/k", b"after")
     assert await events(watch, 1) == [b"/k"]
-    item = await store.get(b"/k")
+    item = await get_when_available(store)
     assert item is not None
     assert (item.value, item.version) == (b"after", 2)
     watch.close()
@@ -137,8 +139,8 @@ async def test_a_write_without_an_answer_is_unknown_and_under_a_request_id_it_is
 ) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         async with await one.store("/t") as store:
-            session = await store.open_session()
-            request = commands.RequestId(session, 1, 0)
+            with etcd_cluster.patient(store):
+                request = commands.RequestId(await store.open_session(), 1, 0)
             txn = commands.Txn((), (commands.put(b"/id", b"1"),), (), request)
             with frozen(one, "e0"):
                 for query in (put(b"/plain"), txn):
@@ -146,14 +148,14 @@ async def test_a_write_without_an_answer_is_unknown_and_under_a_request_id_it_is
                         await store.commit(query)
                     if query.request is None:
                         assert isinstance(raised.value, errors.UnknownOutcomeError)
-            assert (await store.commit(txn)).succeeded
-            assert (await store.commit(txn)).repeated
-            for key in (b"/id", b"/plain"):
-                item = await store.get(key)
-                assert item is None or item.version == 1
+            with etcd_cluster.patient(store):
+                assert (await store.commit(txn)).succeeded
+                assert (await store.commit(txn)).repeated
+                for key in (b"/id", b"/plain"):
+                    item = await store.get(key)
+                    assert item is None or item.version == 1
 
 
-@pytest.mark.real_timeouts("store")
 async def test_compacted_under_a_watch_that_was_cut_off_it_begins_anew(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         async with await one.store("/t") as store, await one.store("/t") as other:
@@ -166,7 +168,7 @@ async def test_compacted_under_a_watch_that_was_cut_off_it_begins_anew(tmp_path:
             one.start("e0")
             one.ready()
             for number in range(3):
-                await until_written(other, b"/w/%d" % number)
+                await put_when_available(other, b"/w/%d" % number)
             await other.compact((await other.scan(b"")).revision)
             late = store.watch(b"/w/", first.revision + 1)
             for one_of in (watch, late):
@@ -188,7 +190,6 @@ async def _waits(watch: port.Watch) -> bool:
     return True
 
 
-@pytest.mark.real_timeouts("store")
 async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -201,7 +202,7 @@ async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
             one.start("e0")
             one.ready()
             for _ in range(5):
-                await until_written(store, b"/k", b"new")
+                await put_when_available(store, b"/k", b"new")
             after = await marked(store)
             watch = store.watch(b"/k")
             await watch.next()
@@ -211,14 +212,14 @@ async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
             one.start("e0")
             one.ready()
             with pytest.raises(errors.NeedsRecoveryError, match="older data"):
-                await until_answered(store)
+                await get_when_available(store)
             with pytest.raises(errors.NeedsRecoveryError):
                 await store.commit(put(b"/k", b"newest"))
             with pytest.raises(errors.NoQuorumError, match="older data"):
                 await asyncio.wait_for(watch.next(), 60)
         async with await one.store("/t") as later:  # knows nothing of what there was
             for _ in range(10):
-                last = await until_written(later, b"/k", b"other")
+                last = await put_when_available(later, b"/k", b"other")
                 own = await marked(later)
             assert own.index > after.index, "the restored history has passed the one that was lost"
             assert last > store.gateway.revision
@@ -235,22 +236,22 @@ async def test_a_token_from_after_the_backup_does_not_hide_that_etcd_was_restore
     with etcd_cluster.running(tmp_path / "c") as one:
         etcd_cluster.guard(one, "mic", "s3cret")
         async with await one.store("/mine", user="mic", password="s3cret") as store:
-            await store.commit(put(b"/k", b"old"))
+            await put_when_available(store, b"/k", b"old")
             one.kill("e0")
             shutil.copytree(one.data("e0"), tmp_path / "copy")
             one.start("e0")
             one.ready()
             for _ in range(50):
-                await until_written(store, b"/k", b"new")
+                await put_when_available(store, b"/k", b"new")
             store.gateway.forget_token()
-            await until_answered(store)
+            await get_when_available(store)
             one.kill("e0")
             shutil.rmtree(one.data("e0"))
             shutil.copytree(tmp_path / "copy", one.data("e0"))
             one.start("e0")
             one.ready()
             with pytest.raises(errors.NeedsRecoveryError, match="older data"):
-                await until_answered(store)
+                await get_when_available(store)
 
 
 async def marked(store: etcd.EtcdStore) -> port.CommitPoint:
@@ -261,15 +262,6 @@ async def marked(store: etcd.EtcdStore) -> port.CommitPoint:
     return point
 
 
-async def until_answered(store: port.Store) -> None:
-    async with asyncio.timeout(60):
-        while True:
-            with contextlib.suppress(errors.NoQuorumError):
-                await store.get(b"/k")
-                return
-
-
-@pytest.mark.real_timeouts("store")
 async def test_an_emptied_cluster_in_the_place_of_the_known_one_is_refused(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         async with await one.store("/t") as store:
@@ -280,7 +272,7 @@ async def test_an_emptied_cluster_in_the_place_of_the_known_one_is_refused(tmp_p
             one.start("e0")
             one.ready()
             with pytest.raises((errors.IdentityError, errors.NeedsRecoveryError)):
-                await until_answered(store)
+                await get_when_available(store)
 
 
 async def test_out_of_space_is_a_refusal_that_passes(tmp_path: pathlib.Path) -> None:
@@ -302,7 +294,7 @@ async def test_out_of_space_is_a_refusal_that_passes(tmp_path: pathlib.Path) -> 
             one.ask("e0", "/v3/maintenance/defragment")
             member = one.ask("e0", "/v3/maintenance/status")["header"]["member_id"]
             one.ask("e0", "/v3/maintenance/alarm", action="DEACTIVATE", alarm="NOSPACE", memberID=member)
-            await until_written(store, b"/k", b"again")
+            await put_when_available(store, b"/k", b"again")
 
 
 async def filled(store: port.Store) -> None:
@@ -420,7 +412,6 @@ async def test_what_nobody_names_any_more_is_swept(three: etcd_cluster.Cluster, 
     assert [len(item.value) for item in (await store.scan(b"/v/")).items] == [500_000] * 4
 
 
-@pytest.mark.real_timeouts("store")
 async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c", tls=True) as one:
         async with await one.store("/t") as store:
@@ -434,17 +425,19 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
             await one.store("/t")
 
 
+@pytest.mark.alone
+@pytest.mark.real_timeouts("store")
 async def test_users_are_let_in_by_password_and_a_lost_token_is_fetched_anew(tmp_path: pathlib.Path) -> None:
     with etcd_cluster.running(tmp_path / "c") as one:
         etcd_cluster.guard(one, "mic", "s3cret")
-        async with await one.store("/mine", user="mic", password="s3cret") as store:
+        async with await one.store("/mine", user="mic", password="s3cret", patience_s=0.0) as store:
             await store.commit(put(b"/k", b"1"))
             watch = store.watch(b"/k")
             await watch.next()
             one.kill("e0")  # and with it every token
             one.start("e0")
             one.ready()
-            await until_written(store, b"/k", b"2")
+            await put_when_available(store, b"/k", b"2")
             assert await events(watch, 1) == [b"/k"]
             await store.keep_alive(await store.grant(10))
             assert (await store.status()).keys == 1

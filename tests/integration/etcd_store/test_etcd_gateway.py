@@ -297,7 +297,7 @@ async def test_an_etcd_that_answers_to_tokens_alone_renews_a_lease_after_the_tok
         for _ in range(2):
             kept = await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.KeepAliveResponse)
             assert kept.result.TTL == 30
-            through._token = "expired"
+            through.logins.token = "expired"
     assert member.count(messages.LOGIN) == 2
     assert member.count(messages.STATUS) == 0
 
@@ -309,7 +309,6 @@ async def test_a_refusal_in_a_stream_that_had_begun_is_no_lease_without_time() -
             await through.call(messages.KEEP_ALIVE, {"ID": 9}, messages.KeepAliveResponse)
 
 
-@pytest.mark.real_timeouts("store")
 async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     member = Guarded(good(), version="3.6.0")
     async with cluster(member, user="mic") as through:
@@ -322,7 +321,6 @@ async def test_values_that_only_root_may_read_are_reported_as_unknown() -> None:
     assert "bytes" not in shown
 
 
-@pytest.mark.real_timeouts("store")
 async def test_a_ca_for_an_etcd_without_tls_is_rejected_immediately() -> None:
     async with cluster(Member(good())) as clear:
         used = access.Access(clear.access.address, trustme.CA().cert_pem.bytes().decode())

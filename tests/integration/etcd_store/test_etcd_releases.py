@@ -53,17 +53,12 @@ async def test_a_store_of_a_user_without_root_goes_on_through_an_upgrade_of_etcd
     if release != "installed":
         held.cluster.become(program)
     opened, value = held.store, release.encode()
-    while True:
-        try:
-            lease = await opened.grant(60)
-            break
-        except (errors.NoQuorumError, errors.UnknownOutcomeError):
-            continue
+    lease = await etcd_cluster.when_available(lambda: opened.grant(60))
     await opened.commit(commands.Txn(success=(commands.put(b"release", value),)))
     await held.see(value)
-    opened.gateway._token = "expired.1"
+    opened.gateway.logins.token = "expired.1"
     await opened.keep_alive(lease)
-    opened.gateway._token = "expired.1"
+    opened.gateway.logins.token = "expired.1"
     found = await opened.status()
     assert (found.keys, found.alarms, len(found.members)) == (1, (), 1)
     print(*inspect.status_lines(found, ""), sep="\n")

@@ -11,7 +11,6 @@ import pytest
 from bench.demo import addresses, cleanup, observe
 from bench.demo import cluster as demo_cluster
 from coordinator import errors, limits
-from coordinator.cli import exits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import key_histories
@@ -30,7 +29,6 @@ PLACES = {
     name: addresses.ServerAddress(name, "central", f"127.0.64.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
-TRIES = 5
 PASSWORD = "pw-" + etcd_cluster.RANDOM.token(8)
 
 DOCUMENT = """
@@ -160,11 +158,7 @@ def init(system: System, address: str, *more: str) -> demo_cluster.Ran:
         "--master-domain",
         "acme",
     )
-    command = ("server", "init", *words, "--dir", system.dir("c1"), "--store", address, *more)
-    ran = [system.world.run(*command)]
-    while ran[-1].code == exits.Exit.NO_COORDINATOR and len(ran) < TRIES:  # the request is retried if etcd is busy
-        ran.append(system.world.run(*command))
-    return ran[-1]
+    return system.world.run("server", "init", *words, "--dir", system.dir("c1"), "--store", address, *more)
 
 
 def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> None:

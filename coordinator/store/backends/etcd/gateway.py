@@ -13,7 +13,7 @@ import enum
 from typing import Final, TypeVar
 
 from coordinator import effects, errors
-from coordinator.store.backends.etcd import access, keys, latency, members, messages, refusals
+from coordinator.store.backends.etcd import access, keys, latency, logins, members, messages, refusals
 
 CALL_S: Final = 1.8  # deadline of the whole call: a missing quorum must be reported within two seconds
 TURN_S: Final = 0.8  # timeout for one member, if other members are available
@@ -22,7 +22,6 @@ WRITE_S: Final = 0.4
 BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets extra time for a slow network and a slow disk
 PAUSE_S: Final = 0.05
 PROBE_S: Final = 10.0  # an etcd that takes longer is unavailable rather than slow
-_LEADER: Final = "Grpc-Metadata-hasleader"
 _NOT_SENT: Final = errors.NoQuorumError("no request could be sent to etcd")
 
 A = TypeVar("A")
@@ -50,8 +49,7 @@ class Gateway:
         self.members = members.Members(used, clock)
         self.access = used
         self.clock = clock
-        self._token = ""
-        self._logging_in = asyncio.Lock()
+        self.logins = logins.Logins(used, self.members, clock)
         self._newest = messages.Header()
         self.over: errors.TiercastError | None = None
         """The error that every call raises once the etcd cluster must no longer be used, or None."""
@@ -74,6 +72,12 @@ class Gateway:
         """Return a timeout for one request, which is longer than `normal_s` while etcd is slow."""
         return normal_s + 2 * self.slow_s
 
+    @property
+    def call_timeout_s(self) -> float:
+        """Return the timeout for a whole call with its retries, apart from the time that a slow login takes."""
+        # After a failure, a call takes four requests: the version, the login, the cluster ID and the request itself.
+        return CALL_S + self.patience_s + 4 * self.slow_s
+
     def probe_latency(self) -> None:
         """Find out in the background whether an etcd that has missed a deadline is slow or unavailable."""
         if self.latency is not None and (self._probing is None or self._probing.done()):
@@ -82,7 +86,8 @@ class Gateway:
     async def _probe_latency(self) -> None:
         # A nested transaction passes through etcd's log, as a write does, although it changes nothing.
         body = messages.encode({"success": [{"request_txn": {}}]})
-        headers = {_LEADER: "true"} | ({"Authorization": self._token} if self._token else {})
+        token = self.logins.token
+        headers = {messages.HAS_LEADER: "true"} | ({"Authorization": token} if token else {})
         begun = self.clock.monotonic()
         with contextlib.suppress(members.NotSentError, members.UnansweredError):
             with contextlib.suppress(members.RefusedError):  # a refusal is a response too
@@ -223,23 +228,28 @@ class Gateway:
 
     async def _call_member(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
         call = _Call(self, RetryMode.READ)
-        headers = await self.headers(call, member)
-        headers.pop(_LEADER)
+        headers: dict[str, str] = {}
+        while not headers:
+            try:
+                headers = await self.headers(call, member)
+            except logins.PendingError:
+                if call.remaining_s <= 0:
+                    raise
+        headers.pop(messages.HAS_LEADER)
         body = messages.encode(message)
         return await self.members.request(member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s)
 
     # --- authentication -----------------------------------------------------------------------------------------------
 
     async def headers(self, call: "_Call", member: members.Member) -> dict[str, str]:
-        """Return the HTTP headers for an etcd request. One header makes an etcd member fail immediately if it has
-        no leader. If a user is configured, another header carries the auth token.
+        """Return the HTTP headers for an etcd request. If a user is configured, they include the auth token, and the
+        method logs in if necessary. Raises the errors of `Logins.log_in`.
         """
-        result = {_LEADER: "true"}
+        result = {messages.HAS_LEADER: "true"}
         if self.access.user:
-            async with self._logging_in:
-                if not self._token:
-                    self._token = await self._login(call, member)
-            result["Authorization"] = self._token
+            while not self.logins.token:
+                await self.logins.log_in(member, wait_s=call.attempt_timeout_s, check_s=self.call_timeout_s)
+            result["Authorization"] = self.logins.token
         return result
 
     async def stream_headers(self, member: members.Member) -> dict[str, str]:
@@ -251,22 +261,16 @@ class Gateway:
             await self._check(call, member)
         return await self.headers(call, member)
 
-    async def _login(self, call: "_Call", member: members.Member) -> str:
-        body = messages.encode({"name": self.access.user, "password": self.access.password})
-        login = await self.members.request(
-            member, messages.LOGIN, body, messages.Login, headers={}, limit_s=call.attempt_timeout_s
-        )
-        return login.token
-
     def forget_token(self) -> None:
         """Discard the auth token, so that the next request logs in again."""
-        self._token = ""
+        self.logins.token = ""
 
     async def close(self) -> None:
         self.latency = None
         if self._probing is not None:
             self._probing.cancel()
             await asyncio.wait((self._probing,))
+        await self.logins.close()
         await self.members.close()
 
 
@@ -277,8 +281,8 @@ class _Call:
         self._gateway = gateway
         self._sending = sending
         self._more_s = more_s
-        # After a failure, a call takes four requests: the version, the login, the cluster ID and the request itself.
-        self._until = gateway.clock.monotonic() + CALL_S + more_s + gateway.patience_s + 4 * gateway.slow_s
+        self._until = gateway.clock.monotonic() + gateway.call_timeout_s + more_s
+        self._earlier_logins_s = gateway.logins.waited_s
         self.last: errors.TiercastError = _NOT_SENT
         self.sent = False
         self.may_have_executed = False
@@ -300,7 +304,9 @@ class _Call:
 
     @property
     def remaining_s(self) -> float:
-        return self._until - self._gateway.clock.monotonic()
+        """Return the time until the deadline, which moves while an available member is slow to complete a login."""
+        login_s = min(self._gateway.logins.waited_s - self._earlier_logins_s, logins.LOGIN_S)
+        return self._until + login_s - self._gateway.clock.monotonic()
 
     def record_failure(self, error: errors.TiercastError) -> None:
         """Record why an attempt failed. If the attempt was cut short by the call's deadline, the previous attempt's

@@ -25,6 +25,9 @@ ALARMS: Final = "/v3/maintenance/alarm"
 MEMBERS: Final = "/v3/cluster/member/list"
 LOGIN: Final = "/v3/auth/authenticate"
 
+HAS_LEADER: Final = "Grpc-Metadata-hasleader"
+"""The HTTP header that makes an etcd member fail immediately if it has no leader."""
+
 Message = dict[str, Any]
 """An etcd request before it is encoded as JSON. Each value is a string, a number, bytes, a list or a nested
 message.
