@@ -8,8 +8,12 @@ from typing import NewType
 
 import msgspec
 
-ClusterId = NewType("ClusterId", str)
-"""The random id of one system, created by `server init`."""
+from tiercast.common.names import ClusterId as ClusterId  # noqa: PLC0414 the form in which type checkers export a name
+from tiercast.common.names import Version as Version  # noqa: PLC0414 as above
+
+# The contract of role types has these two under this module's name, also in signatures and generated documentation.
+ClusterId.__module__ = Version.__module__ = __name__
+
 ServerId = NewType("ServerId", str)
 """The random id in a server's certificate. The server's name comes from its signed membership record."""
 SiteName = NewType("SiteName", str)
@@ -25,16 +29,6 @@ RolloutId = NewType("RolloutId", str)
 DraftId = NewType("DraftId", str)
 LinkId = NewType("LinkId", int)
 """Identifies a connection within one process. A process never reuses an id."""
-
-
-class Version(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """The version of a configuration. Versions are compared first by generation and then by revision number."""
-
-    generation: int
-    revision: int
-
-    def __str__(self) -> str:
-        return f"r{self.revision}" if self.generation == 1 else f"g{self.generation}.r{self.revision}"
 
 
 class Serial(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):

@@ -4,7 +4,7 @@
 
 import msgspec
 
-from coordinator import names
+from tiercast.common import names
 
 SNAPSHOT = "snapshot"
 """The name of the part that holds the store. Every other part is named by an artifact's digest."""

@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
 from coordinator.apitypes import forecast as apitypes_forecast
 from coordinator.apitypes import holds as apitypes_holds
 from coordinator.apitypes import problems as apitypes_problems
@@ -19,6 +18,7 @@ from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
 from coordinator.config import findings as config_findings
 from coordinator.support import backlog, group_states, job_messages, machine_facts
+from tiercast.common import names
 
 Verb = verbs.Verb
 

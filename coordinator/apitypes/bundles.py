@@ -4,7 +4,7 @@ network connection. The conventions of `coordinator.apitypes.base` apply.
 
 import msgspec
 
-from coordinator import names
+from tiercast.common import names
 
 
 class CreateBundle(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

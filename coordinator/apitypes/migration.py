@@ -4,8 +4,8 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import names
 from coordinator.apitypes import base as apitypes_base
+from tiercast.common import names
 
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

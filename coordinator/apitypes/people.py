@@ -5,7 +5,8 @@ A struct that contains a secret omits it from its `repr`. Times are Unix times i
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import limits
+from tiercast.common import names
 
 
 class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from coordinator import names
+from tiercast.common import names
 
 STATES: Final = ("refused", "blocked", "silent", "coming", "absent", "held")
 """The states of a server while a revision is prepared, worst first.

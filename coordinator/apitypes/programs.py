@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
 from coordinator.apitypes import base, jobs
 from coordinator.support import group_states, job_messages, program_messages
+from tiercast.common import names
 
 ALL_LINES = 10**9
 LAST_LINES = 1000

@@ -8,8 +8,8 @@ from typing import Final, Literal, TypeVar, cast
 
 import msgspec
 
-from coordinator import names
 from coordinator.apitypes import forecast as forecast_types
+from tiercast.common import names
 
 Action = Literal["pause", "resume", "abort", "retry", "skip"]
 By = Literal["", "server", "site"]

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from coordinator import names
+from tiercast.common import names
 
 
 class Trace(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

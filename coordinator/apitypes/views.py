@@ -7,9 +7,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
 from coordinator.apitypes import base
 from coordinator.support import group_states, job_messages, measurements
+from tiercast.common import names
 
 Counts = Mapping[str, int]
 

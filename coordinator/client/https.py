@@ -20,11 +20,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import errors, limits
 from coordinator.client import api_client, connections, http_messages, known_addresses, retry
 from coordinator.client.portable import runtimes
 from coordinator.host import clock as clocks
-from coordinator.host import compatibility, contexts
+from coordinator.host import contexts
+from tiercast.common import compatibility_modes
 
 CONNECT_S = 5.0
 FIRST_CONNECT_S = 1.5
@@ -42,7 +43,7 @@ class HttpsClient:
     def __init__(
         self,
         context: contexts.Context,
-        clock: effects.Clock = clocks.SystemClock(),  # noqa: B008 it holds nothing
+        clock: clocks.MonotonicClock = clocks.SystemClock(),  # noqa: B008 it holds nothing
         sleep: Callable[[float], None] = time.sleep,
         environment: Mapping[str, str] = os.environ,
         *,
@@ -215,7 +216,7 @@ class HttpsClient:
         answer = api_client.answered(response.status, bytes(response.body), as_of)
         self.addresses.learn(headers.get(api_client.SERVERS.lower(), ""))
         moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
-        mode = compatibility.oldest(headers.get(compatibility.HEADER.lower(), ""))
+        mode = compatibility_modes.oldest(headers.get(compatibility_modes.HEADER.lower(), ""))
         return msgspec.structs.replace(
             answer,
             place=connection.url,

@@ -15,7 +15,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import errors, limits
+from coordinator.host import clock as clocks
 from coordinator.host import contexts
 from coordinator.support import endpoints
 
@@ -63,7 +64,7 @@ def with_moved(context: contexts.Context, url: str, announced: str) -> contexts.
 class KnownAddresses:
     """The addresses of one client. Threads may share an instance."""
 
-    def __init__(self, context: contexts.Context, clock: effects.Clock) -> None:
+    def __init__(self, context: contexts.Context, clock: clocks.MonotonicClock) -> None:
         self._context, self._clock = context, clock
         self._own = list(dict.fromkeys(map(parse, context.own_servers)))
         self._learned = self._without_own(context.learned_servers)

@@ -3,8 +3,9 @@
 from collections.abc import Callable, Iterator
 from typing import Protocol, TypeVar
 
-from coordinator import effects, errors
+from coordinator import errors
 from coordinator.client import api_client
+from coordinator.host import clock as clocks
 from coordinator.host import durations
 from coordinator.support import backoff
 
@@ -28,7 +29,7 @@ _View = TypeVar("_View", bound=_Indexed)
 class Poller:
     """Sends long polls to the API."""
 
-    def __init__(self, client: api_client.Client, clock: effects.Clock, sleep: Callable[[float], None]) -> None:
+    def __init__(self, client: api_client.Client, clock: clocks.MonotonicClock, sleep: Callable[[float], None]) -> None:
         self.client, self.clock, self._sleep = client, clock, sleep
         self.body = b"null"
         """The JSON of the view that `watch` yielded last."""

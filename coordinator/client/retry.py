@@ -8,7 +8,8 @@ twice.
 import ssl
 from collections.abc import Callable
 
-from coordinator import effects, limits
+from coordinator import limits
+from coordinator.host import clock as clocks
 from coordinator.host import durations
 
 PASSING = (ConnectionRefusedError, ConnectionResetError, ssl.SSLEOFError)
@@ -20,7 +21,7 @@ class RetryBudget:
     0 if the caller does its own retries.
     """
 
-    def __init__(self, clock: effects.Clock, sleep: Callable[[float], None], for_s: float) -> None:
+    def __init__(self, clock: clocks.MonotonicClock, sleep: Callable[[float], None], for_s: float) -> None:
         self._clock = clock
         self._sleep = sleep
         self._for_s = for_s

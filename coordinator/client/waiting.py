@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import errors
 from coordinator.apitypes import base, migration, prepare, stages
 from coordinator.client import api_client, polling
 from coordinator.host import contexts
+from tiercast.common import names
 
 STAGES = f"{api_client.CFG}/stages"
 PREPARED = f"{api_client.CFG}/prepared"

@@ -5,6 +5,13 @@ calling the operating system directly.
 import os
 import random
 import time
+from typing import Protocol
+
+
+class MonotonicClock(Protocol):
+    """The part of `coordinator.effects.Clock` that the client needs."""
+
+    def monotonic(self) -> float: ...
 
 
 class SystemClock:

@@ -20,23 +20,23 @@ from typing import TYPE_CHECKING, Final
 from coordinator import errors
 from coordinator.host import settings
 from coordinator.support import atomic_file
+from tiercast.common import compatibility_modes
 
 if TYPE_CHECKING:
     from coordinator.config import expansion
 
-MODE: Final = "0.1"
-MODE_0_2: Final = "0.2"
+MODE: Final = compatibility_modes.MODE
+MODE_0_2: Final = compatibility_modes.MODE_0_2
 MODE_0_3: Final = "0.3"
 MODE_0_5: Final = "0.5"
 MODE_0_6: Final = "0.6"
 COMMANDS_0_6: Final = "0.6-commands"
 """Keeps the results of `rollout abort --app` and of a `send` with an ID. It is independent of all other modes."""
-OFF: Final = ""
-MODES: Final = (MODE, MODE_0_2, OFF)
-"""The modes that change the behaviour of commands and servers. Each mode includes the following ones."""
+OFF: Final = compatibility_modes.OFF
+MODES: Final = compatibility_modes.MODES
 RECENT_MODES: Final = (MODE_0_5, MODE_0_6)
 VARIABLE: Final = "TIERCAST_COMPAT"
-HEADER: Final = "Tiercast-Compat"
+HEADER: Final = compatibility_modes.HEADER
 MARKER: Final = "compatibility"
 """The file in a server's directory that records the compatibility mode. It contains a mode or `off`, and is missing
 if the server has never been in a mode.
@@ -45,13 +45,7 @@ _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
 _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
 
-
-def oldest(*modes: str) -> str:
-    """Return the mode that includes all of `modes`. An unknown value counts as `OFF`."""
-    for mode in MODES:
-        if mode in modes:
-            return mode
-    return OFF
+oldest = compatibility_modes.oldest
 
 
 def combined_recent_mode(*modes: str) -> str:

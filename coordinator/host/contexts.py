@@ -21,8 +21,8 @@ from typing import Any, Self
 import msgspec
 
 from coordinator import errors
-from coordinator.host import disk, settings
-from coordinator.support import decoding, redaction
+from coordinator.host import settings
+from coordinator.support import atomic_file, decoding, redaction
 
 VARIABLE = "TIERCAST_CONTEXT_FILE"
 WAIT_S = 10.0
@@ -191,11 +191,11 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts], *, wait_s:
     Raises `UsageError`, `OSError` or the errors of `edit`, and leaves the file unchanged in those cases.
     """
     real = pathlib.Path(os.path.realpath(place))
-    folder = disk.DirectoryDisk(real.parent)
+    atomic_file.make_directories(real.parent)
     with _file_lock(real, wait_s):
         stored = read(real)
         wanted = edit(stored)
-        folder.write(real.name, _render(real, stored, wanted))
+        atomic_file.replace_users_file(real, _render(real, stored, wanted))
 
 
 def _render(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:

@@ -21,6 +21,7 @@ import stat
 from collections.abc import Collection, Iterator, Sequence
 
 from coordinator.host import in_place_file, safe_files
+from coordinator.support import atomic_file
 
 _TEMPORARY_SUFFIX = ".tmp~"
 
@@ -36,7 +37,7 @@ class DirectoryDisk:
         """
         self._often = frozenset(often)
         self.root = pathlib.Path(root)
-        _make_directories(self.root)
+        atomic_file.make_directories(self.root)
 
     def read(self, name: str) -> bytes | None:
         """Return the file's content, or None if the file does not exist."""
@@ -166,20 +167,6 @@ def _lacks_inodes(disk: os.statvfs_result) -> bool:
     runs out.
     """
     return disk.f_files > 0 and disk.f_ffree == 0
-
-
-def _make_directories(path: pathlib.Path) -> None:
-    """Create the missing directories durably and with mode 0700, starting with the outermost."""
-    if path.is_dir():
-        return
-    _make_directories(path.parent)
-    with contextlib.suppress(FileExistsError):
-        path.mkdir(mode=0o700)
-    parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
 
 
 def _safe_path_parts(name: str) -> list[str]:

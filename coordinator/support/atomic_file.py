@@ -7,6 +7,7 @@ installer has its own copy, because it runs without this package.
 import contextlib
 import os
 import pathlib
+from collections.abc import Callable
 
 
 def replace(
@@ -24,14 +25,38 @@ def replace(
     With `durable`, the new content survives a power cut once the function has returned. `owner` is a user ID and a
     group ID. Only one thread at a time may replace a file. Raises `OSError` on failure, and leaves no temporary file.
     """
+    _replace(folder, name, ".new", lambda file: _write(file, data, mode, owner, durable=durable), durable=durable)
+
+
+def replace_users_file(path: pathlib.Path, data: bytes) -> None:
+    """Replace a private file durably, in a folder where `NAME.new` could be a file of the user's own."""
+    _replace(path.parent, path.name, ".tmp~", lambda file: _write(file, data, 0o600, None, durable=True), durable=True)
+
+
+def make_directories(path: pathlib.Path) -> None:
+    """Create the missing directories durably and with mode 0700, starting with the outermost."""
+    if path.is_dir():
+        return
+    make_directories(path.parent)
+    with contextlib.suppress(FileExistsError):
+        path.mkdir(mode=0o700)
+    parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(parent)
+    finally:
+        os.close(parent)
+
+
+def _replace(
+    folder: pathlib.Path | int, name: str, suffix: str, write: Callable[[int], None], *, durable: bool
+) -> None:
     # Some files are replaced every second, and pathlib would double the cost.
     directory, path = (folder, name) if isinstance(folder, int) else (None, f"{folder}/{name}")
-    temporary = f"{path}.new"
+    temporary = path + suffix
     with contextlib.suppress(FileNotFoundError):
         os.unlink(temporary, dir_fd=directory)
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory)
-        _write(descriptor, data, mode, owner, durable=durable)
+        write(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory))
         os.replace(temporary, path, src_dir_fd=directory, dst_dir_fd=directory)
     except OSError:
         with contextlib.suppress(OSError):  # the disk may be full and need the space

@@ -1,12 +1,12 @@
 """Describes the outbox entries that a server has not delivered yet. The module is pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated
 
 import msgspec
 
 from coordinator import limits
-from coordinator.support import measurements, metric_catalogue, units, wording
+from coordinator.support import units, wording
 
 OUTBOXES = 4 * limits.UPWARD_PREFIXES  # a server also keeps the outboxes of earlier documents
 UNKNOWN = "is offline, and may hold undelivered entries in its outbox"
@@ -50,16 +50,3 @@ def combine_backlogs(parts: Sequence[Backlog]) -> Backlog:
         oldest.cause,
         dict([pair for one in parts for pair in one.by_template.items()][:OUTBOXES]),
     )
-
-
-def metric_families(
-    backlogs: Sequence[tuple[Mapping[str, str], Backlog]],
-    prefix: str = "",
-    kind: str = "backlog",
-) -> "Iterator[measurements.Family]":
-    """Yield the metrics of backlogs. Each backlog is given with the labels that identify it."""
-    for unit, field in (("entries", "entries"), ("bytes", "size_bytes"), ("age_seconds", "age_s")):
-        if backlogs:
-            yield metric_catalogue.labelled(
-                f"{prefix}outbox_{kind}_{unit}", [(key, getattr(one, field)) for key, one in backlogs]
-            )

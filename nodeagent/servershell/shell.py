@@ -37,7 +37,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.transfer import encoding
-from coordinator.support import atomic_file, connection_errors, machine_facts, measurements, redaction
+from coordinator.support import atomic_file, connection_errors, machine_facts, machine_metrics, measurements, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -390,7 +390,7 @@ class ServerShell:
         facts = await self._machine_facts(None)
         return (
             *own_metrics.metric_families(now, histories, machine_),
-            *machine_facts.metric_families([({}, facts)]),
+            *machine_metrics.machine_families([({}, facts)]),
             *self._window.metrics(),
             *own_metrics.connection_error_metrics(connection_errors.tally().total, machine_),
             *await role_metrics.read(self._layout),

@@ -24,7 +24,7 @@ from coordinator.mic.state import failover, server_counts
 from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import conditions, group_states, machine_facts, measurements, metric_catalogue
+from coordinator.support import conditions, group_states, machine_metrics, measurements, metric_catalogue
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers queried for one response; the next response continues with the others
@@ -84,7 +84,7 @@ async def _server_metrics(ctx: context.RequestContext, name: names.ServerName) -
     families = [family for family in await ctx.servers.call(operations.METRICS, server, None) if family.is_valid]
     if reading := machines.last_known(ctx, server):  # only the coordinator can compare the clocks
         families += (
-            one for one in machine_facts.metric_families([({}, reading)]) if one.name.endswith("_offset_seconds")
+            one for one in machine_metrics.machine_families([({}, reading)]) if one.name.endswith("_offset_seconds")
         )
     return tuple(families)
 

@@ -17,7 +17,7 @@ from coordinator.mic.outbox import senders
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table, membership
 from coordinator.propagation import operations
-from coordinator.support import backlog, measurements, wording
+from coordinator.support import backlog, machine_metrics, measurements, wording
 
 RULE = "outbox"
 PROBLEM_S = 900.0  # a branch that returns after a day delivers its receipts in less
@@ -103,7 +103,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     for server, item in ctx.convergence.targets.items():
         if (known := of_server(ctx, server)) is not None:
             sites.setdefault(item.site, []).append(known)
-    return backlog.metric_families(
+    return machine_metrics.backlog_families(
         [({"site": site}, backlog.combine_backlogs(parts)) for site, parts in sites.items()], "site_"
     )
 

@@ -10,7 +10,7 @@ from coordinator.config import topology, upward_keys
 from coordinator.mic.outbox import backlogs, failures, senders
 from coordinator.mic.request import context
 from coordinator.propagation.outbox import arrivals, messages
-from coordinator.support import backlog, measurements, wording
+from coordinator.support import backlog, machine_metrics, measurements, wording
 
 
 class _Outbox(NamedTuple):
@@ -56,7 +56,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     for one in _outboxes(ctx):
         sites.setdefault(places.get(one.owner.server, ""), []).append(one.waiting)
     totals = [({"site": site}, backlog.combine_backlogs(parts)) for site, parts in sorted(sites.items())]
-    return backlog.metric_families(totals, "site_", "untaken")
+    return machine_metrics.backlog_families(totals, "site_", "untaken")
 
 
 def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:

@@ -17,7 +17,7 @@ from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table
 from coordinator.propagation import operations
 from coordinator.store import commands
-from coordinator.support import machine_facts, measurements
+from coordinator.support import machine_facts, machine_metrics, measurements
 
 TICK_S = 5.0
 SAVE_S = 600.0
@@ -129,7 +129,7 @@ def low_disks(ctx: context.RequestContext, sites: Collection[str] | None = None)
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the last known metrics of all machines, without asking any server."""
-    return machine_facts.metric_families(
+    return machine_metrics.machine_families(
         [
             ({"site": item.site, "server": item.name}, reading)
             for server, item in ctx.convergence.targets.items()
